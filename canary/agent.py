@@ -123,6 +123,8 @@ class Agent:
     on_serving: Callable[[str], None] = lambda url: None
     """Called with the URL of the live page, once it can be opened."""
     ports: AgentPorts = field(default_factory=AgentPorts)
+    say_loss: Callable[[str], None] | None = None
+    """Gets the lines about a journal or a destination that fails, in place of `say`."""
 
 
 async def run_agent(agent: Agent) -> dict[CanaryName, str]:
@@ -330,7 +332,7 @@ async def _notifiers(
         alerts,
         sender,
         agent.random,
-        agent.say,
+        agent.say_loss or agent.say,
         agent.wall_offset_s,
         lambda: bool(view()),
         link,
@@ -398,7 +400,7 @@ async def _outputs(
             keeping: list[Output] = []
             if journal is not None:
                 keep = agent.plan.config.journal
-                writing = write_journal(journal, agent.say, keep.keep_s, keep.bytes_max)
+                writing = write_journal(journal, agent.say_loss or agent.say, keep.keep_s, keep.bytes_max)
                 keeping.append(await stack.enter_async_context(writing))
             if (monitor := _monitor(agent, watch, trace_view, link)) is not None:
                 showing.append(await stack.enter_async_context(monitoring(monitor)))

@@ -58,7 +58,10 @@ from canary.cli.unattended import load_env_file, output_only_on_failure
     help="Print the full log as lines, also on a terminal: each ended session, failed call and alarm, and the whole text of each update.",
 )
 @click.option(
-    "--quiet", is_flag=True, help="With --for: print the log at the end, and only if the exit code is not 0."
+    "--quiet",
+    is_flag=True,
+    help="With --for: print the log at the end, and only if the exit code is not 0, "
+    "or if the journal or an alert destination has failed.",
 )
 @click.option(
     "--env-file",
@@ -95,9 +98,9 @@ def run(quiet: bool, env_file: Path | None, **options: Any) -> None:
     """
     if quiet and options["for_s"] is None:
         raise click.UsageError("--quiet needs --for")
-    with output_only_on_failure() if quiet else nullcontext():
+    with output_only_on_failure() if quiet else nullcontext(lambda: None) as on_loss:
         if env_file is not None:
             load_env_file(env_file)
         from canary.cli.actions.run import run  # here because it loads most of canary
 
-        run(**options)
+        run(**options, on_loss=on_loss)

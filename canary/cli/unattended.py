@@ -4,7 +4,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
@@ -61,14 +61,26 @@ def _assignments(path: Path) -> Iterator[tuple[str, str]]:
 
 
 @contextmanager
-def output_only_on_failure() -> Iterator[None]:
-    """Hold back all output of the block, and print it unless the block succeeds or exits with 0."""
+def output_only_on_failure() -> Iterator[Callable[[], None]]:
+    """Hold back all output of the block, and print it unless the block succeeds or exits with 0.
+
+    After a call of the function that it yields, the output is printed in any case.
+    """
     out, errors = StringIO(), StringIO()  # in memory, because the disk may be full
+    has_failed = False
+
+    def note_failure() -> None:
+        nonlocal has_failed
+        has_failed = True
+
     try:
         with redirect_stdout(out), redirect_stderr(errors):
-            yield
+            yield note_failure
     except BaseException as end:
         if not isinstance(end, SystemExit) or end.code:
+            note_failure()
+        raise
+    finally:
+        if has_failed:
             print(out.getvalue(), end="", flush=True)
             print(errors.getvalue(), end="", file=sys.stderr, flush=True)
-        raise

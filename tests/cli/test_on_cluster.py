@@ -3,13 +3,16 @@
 import json
 import os
 import re
+import resource
 import shlex
 import signal
+import socket
 import tempfile
 import time
 import tomllib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +21,9 @@ import pytest
 from canary.api import Health, check, check_async
 from canary.drivers import Unauthorized
 from canary.drivers.plugins import Drivers
+from canary.journal import open_journal
 from canary.loading.config_file import load_config
+from tests.journal.journals import limited
 from tests.outputs.collector import Collector
 from tests.support.proving import (
     Cluster,
@@ -391,3 +396,25 @@ def test_driver_check_reports_the_selected_checks_and_one_that_cannot_be_tested_
         "driver stream: 1 of 2 checks passed, 0 failed, 1 cannot be tested here"
     )
     assert 'tests="2" failures="0" errors="0" skipped="1"' in (tmp_path / "driver.xml").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["", "the journal", "alerts"])
+def test_a_healthy_quiet_run_prints_only_if_its_journal_or_a_destination_fails(cluster, tmp_path, fault):
+    journal = tmp_path / "j.sqlite"
+    with ExitStack() as stack:
+        closed = stack.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        destination = (
+            ["[alerts.alive]", 'kind = "heartbeat"', 'url_env = "HOOK"'] if fault == "alerts" else []
+        )
+        path = cluster.config(*destination)
+        if fault == "the journal":
+            with open_journal(journal, "demo", 0.0):
+                pass
+            stack.enter_context(limited(resource.RLIMIT_FSIZE, 2**15))
+        words = ["run", "--for", "5s", "--quiet", "--journal", journal]
+        done = at(cluster, path, *words, HOOK=f"http://127.0.0.1:{closed.getsockname()[1]}")
+    assert done.code == 0
+    assert fault in done.stderr
+    assert bool(done.stdout + done.stderr) == bool(fault)

@@ -71,8 +71,9 @@ def run(
     shards: tuple[str, ...] = (),
     json_changes: bool = False,
     verbose: bool = False,
+    on_loss: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run `canary run`. The arguments are its options."""
+    """Run `canary run` with its options. `on_loss` is called if the journal or a destination fails."""
     refuse_journal_over_input(journal, {"config_path": config_path})
     plan = load_plan(
         config_path, regions, seed, partial(of_shards, shards=shards), alerts=True, instance=instance
@@ -84,6 +85,10 @@ def run(
     view = partial(view_of, as_json=as_json, journal=journal, is_verbose=verbose, page=lambda: result.page)
     systemd = SystemdNotifier.from_environ(os.environ, say)
     ports = AgentPorts(Path(config_path).absolute())
+
+    def say_loss(line: str) -> None:
+        on_loss()
+        say(line)
 
     def make_agent(plan: Plan, stop: trio.Event) -> Agent:
         if runner.scheduled is not None:
@@ -113,6 +118,7 @@ def run(
             correction=runner.correction,
             on_serving=result.note_page,
             ports=ports,
+            say_loss=say_loss,
         )
 
     def read_plan() -> Plan:
