@@ -120,6 +120,7 @@ class BrowserDriver:
                     raise Unauthorized(str(error), "correct it in the configuration")
                 if isinstance(error, Unauthorized | WrongProtocol):
                     raise error
+            self._logins.require_unrefused("check the secret, the user and the steps of the login")
 
     @asynccontextmanager
     async def attach(self, canary: Canary) -> AsyncIterator[PageSession]:

@@ -33,7 +33,7 @@ from canary.drivers.custom.templates import (
 )
 from canary.drivers.custom.web.calls import PageCalls
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
-from canary.drivers.net.stopwatch import logging_in
+from canary.drivers.net.stopwatch import login_wait
 from canary.drivers.net.tracing import stage, untraced
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
@@ -158,7 +158,7 @@ class Accounts:
             }
             values["token"] = sign_token(claims, self._shard.secret)
         if login.number != login.renewal.number:
-            with logging_in():
+            with login_wait():
                 async with login.lock:
                     if login.number != login.renewal.number:
                         await self._renew(canary, login, values)
@@ -271,6 +271,9 @@ class Accounts:
             return False
         return self.refused(canary, "connect", values)
 
+    def require_unrefused_password(self, canary: Canary) -> None:
+        self._policy(canary).require_unrefused("check the secret, the user and the table `login`")
+
     def session_unanswered(self, canary: Canary) -> None:
         self._login(canary).timeouts += 1
 
@@ -281,7 +284,7 @@ class Accounts:
         """
         timeouts = self._login(canary).timeouts
         if timeouts > 1 and timeouts.bit_count() == 1:
-            with logging_in(), suppress(AttachError, LoginHeld):
+            with login_wait(), suppress(AttachError, LoginHeld):
                 await self.try_login(canary)
 
     def _is_unproven(self, login: _Login) -> bool:

@@ -151,7 +151,8 @@ class CustomDriver(CustomProbes):
             if silence.seems_refused:  # further attempts would hide the reason behind a rate limit or a lock
                 raise silence.as_refusal() from None
         except (AttachError, LoginHeld):
-            return  # the chat may be failing or limit logins, which the canaries then report
+            # Otherwise the chat may be failing or limit logins, which the canaries then report.
+            self._accounts.require_unrefused_password(canary)
 
     def attach(self, canary: Canary) -> AbstractAsyncContextManager[CustomSession]:
         return self._clients.attach(canary, self._clients.rooms)

@@ -67,6 +67,8 @@ class _ChatMemory:
     passwords: dict[LoginScope, _Pause] = field(default_factory=dict)
     limits: dict[str, Limit] = field(default_factory=dict)
     """By the kind of request."""
+    has_accepted: bool = False
+    """Whether it has accepted any password."""
 
 
 _memories = trio.lowlevel.RunVar[dict[str, _ChatMemory]]("refused logins")
@@ -228,9 +230,23 @@ class LoginPolicy:
         """Return whether the chat refused the present secret at the last login of `account`."""
         return LoginScope(self._fingerprint(), account) in self._memory.passwords
 
+    def require_unrefused(self, remedy: str) -> None:
+        """Raise Unauthorized if the chat has refused the present secret, and has never accepted a password.
+
+        `Driver.prepare` calls this before it ignores an error, because a pause is no sign that a login works.
+        """
+        if self._memory.has_accepted or self._record.accepted:
+            return
+        for scope, pause in self._memory.passwords.items():
+            if scope.secret != self._fingerprint():
+                continue
+            if isinstance(pause.error, Unauthorized):
+                raise pause.error.with_traceback(None)
+            raise Unauthorized(str(pause.error), remedy, code=LOGIN)
+
     def record_success(self, account: str, url: str) -> None:
         """End the pauses of the account, of its node and of the shard. Other accounts that were refused keep theirs."""
-        self._accepted_at[url] = trio.current_time()
+        self._accepted_at[url], self._memory.has_accepted = trio.current_time(), True
         self._record.accepted.add(digest(self._shard.secret.reveal()))
         self._record.refusals.pop(self._fingerprint(), None)
         if self._memory.passwords:

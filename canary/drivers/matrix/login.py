@@ -30,7 +30,7 @@ from canary.drivers.calls import JUNK, Calls
 from canary.drivers.logins import LoginPolicy, Renewal
 from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use, write_private
-from canary.drivers.net.stopwatch import logging_in
+from canary.drivers.net.stopwatch import login_wait
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Canary
@@ -164,7 +164,7 @@ class MatrixLogin:
         await self._replace(refused, is_valid=False)
 
     async def _replace(self, token: str, is_valid: bool) -> None:
-        with logging_in():
+        with login_wait():
             async with self._lock:
                 if self.token == token:
                     await self._take_new_tokens(token, is_valid)

@@ -1,6 +1,6 @@
 """Separates the time that a call waits for the chat from the time that it waits for canary.
 
-A driver puts each of its pauses and queues into `own_wait`, and each login into `logging_in`.
+A driver puts each of its pauses and queues into `own_wait`, and each login into `login_wait`.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -18,7 +18,7 @@ class WaitedTooLong(Exception):
 
 
 class Stopwatch:
-    """Times a `with` block without its `own_wait`s, and with `excludes_login` also without `logging_in`."""
+    """Times a `with` block without its `own_wait`s, and with `excludes_login` also without `login_wait`."""
 
     __slots__ = ("_outer", "_stopped_at", "_waits", "began_at", "excludes_login", "is_open")
 
@@ -100,7 +100,7 @@ async def own_turn(lock: trio.Lock) -> AsyncIterator[None]:
         lock.release()
 
 
-def logging_in() -> AbstractContextManager[None]:
+def login_wait() -> AbstractContextManager[None]:
     """Return a block in which the task logs in, or waits for the login of another task."""
     return _stopped([watch for watch in _OPEN.get() if watch.is_open and watch.excludes_login])
 

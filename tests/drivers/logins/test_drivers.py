@@ -5,6 +5,7 @@ import math
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
+from urllib.parse import urlsplit
 
 import httpx
 import jwt
@@ -13,12 +14,24 @@ import trio
 from msgspec import structs
 
 from canary.config import Secret
-from canary.drivers import DriverError, LoginExpired, LoginHeld, Unauthorized, centrifugo, stream, xmpp
+from canary.drivers import (
+    DriverError,
+    LoginExpired,
+    LoginHeld,
+    Unauthorized,
+    centrifugo,
+    custom,
+    stream,
+    xmpp,
+)
 from canary.drivers.logins import LockedOut
 from canary.drivers.probes import LogIn
 from canary.events import CanaryName
+from canary.fleet.preparation import prepare_a_part
 from tests.drivers.centrifugo.server import RESULTS, Server, error
 from tests.drivers.conftest import CANARIES, FLEET, SHARD, open_and_close
+from tests.drivers.custom.chats import described
+from tests.drivers.logins.chat import FRAME, LOGIN, SESSION, Chat
 from tests.drivers.matrixserver import Homeserver, at_path, open_on, refused
 from tests.drivers.xmpp import accounts
 from tests.drivers.xmppserver import SASL, XmppServer
@@ -208,3 +221,47 @@ async def test_centrifugo_renews_an_issued_token_at_a_connect_and_excuses_its_ex
             await server.close(3005)
             with pytest.raises(LoginExpired):
                 await anext(session.receipts())
+
+
+# --- a password that has never worked -----------------------------------------------------------------------
+
+
+def mistyped(name, odd, nursery, canaries):
+    """Return the block of a driver whose chat refuses its password at every node."""
+    if name == "matrix":
+        return open_on(Homeserver(passwords={canary.name: "another" for canary in canaries}))
+    if name == "xmpp":
+        server = XmppServer(nursery)
+        server.passwords = {canary.name: "another" for canary in canaries}
+        server.registers = False
+        return xmpp.open_driver(accounts.SHARD, FLEET, 1.0, server)
+    chat, login = Chat(), LOGIN
+    chat.password, odd.websocket, odd.rest = "another", chat.serve, chat.rest
+    if name == "custom with status 200":
+        chat.wrong_password_form = lambda: httpx.Response(200, json={"token": "", "state": 7})
+        login = LOGIN.replace("take =", "expect = { state = 1 }, take =")
+    return custom.open_driver(described(login + SESSION + FRAME).shards[0], FLEET, 1.0, odd)
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 10])
+@pytest.mark.parametrize("name", ["custom", "custom with status 200", "matrix", "xmpp"])
+async def test_no_part_of_a_shard_is_prepared_with_a_mistyped_password(
+    name, nodes, odd, nursery, autojump_clock
+):
+    first = accounts.CANARY if name == "xmpp" else CANARIES[0]
+    host = urlsplit(first.url).hostname
+    canaries = [
+        structs.replace(first, name=CanaryName(f"bird{n}"), url=first.url.replace(host, f"127.0.0.{n + 1}"))
+        for n in range(nodes)
+    ]
+    async with mistyped(name, odd, nursery, canaries) as driver:
+
+        async def prepare(some):
+            try:
+                await driver.prepare(some)
+            except DriverError as raised:
+                return raised
+            return None
+
+        assert isinstance(await prepare(canaries), Unauthorized)
+        assert await prepare_a_part(prepare, canaries) == []

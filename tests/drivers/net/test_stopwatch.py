@@ -10,7 +10,7 @@ from canary.drivers import LoginHeld, LookFailed, LookImpossible
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.attaching import StepUnanswered
 from canary.drivers.exchanges import looking, sending
-from canary.drivers.net.stopwatch import Stopwatch, logging_in, own_wait
+from canary.drivers.net.stopwatch import Stopwatch, login_wait, own_wait
 from canary.events import Aspect, Looked, Tried
 from canary.testing.memory import Build
 from tests.drivers.conftest import open_and_close
@@ -29,7 +29,7 @@ async def test_waits_that_overlap_are_left_out_once(autojump_clock):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(wait, own_wait, 1)
             nursery.start_soon(wait, own_wait, 2)
-            nursery.start_soon(wait, logging_in, 3)
+            nursery.start_soon(wait, login_wait, 3)
         await trio.sleep(0.5)
     assert [trio.current_time() - watch.began_at for watch in (connection, read)] == [1.5, 0.5]
 
