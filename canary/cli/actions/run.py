@@ -86,10 +86,6 @@ def run(
     systemd = SystemdNotifier.from_environ(os.environ, say)
     ports = AgentPorts(Path(config_path).absolute())
 
-    def say_loss(line: str) -> None:
-        on_loss()
-        say(line)
-
     def make_agent(plan: Plan, stop: trio.Event) -> Agent:
         if runner.scheduled is not None:
             plan = runner.scheduled.able_to_resolve(plan)
@@ -118,15 +114,10 @@ def run(
             correction=runner.correction,
             on_serving=result.note_page,
             ports=ports,
-            say_loss=say_loss,
+            say_loss=partial(_say_loss, on_loss),
         )
 
-    def read_plan() -> Plan:
-        config = of_shards(load_config(config_path, alerts=True), shards)
-        plan = make_plan(config, Random(seed), regions, instance=instance)
-        check_web_config(plan.config)
-        return with_tried_secrets(plan)
-
+    read_plan = partial(_read_plan, config_path, shards, seed, regions, instance)
     check = partial(check_changed_shards, network=Sockets())
     runner = AgentRunner(make_agent, read_plan, systemd, for_s, config_path, check)
     with background_output(is_stopped=lambda: runner.is_stop_requested or is_stop_held()):
@@ -134,6 +125,20 @@ def run(
         if not run_main(partial(runner.run, with_tried_secrets(plan))):
             sys.exit(0 if for_s is None else Health.INCONCLUSIVE.value)
         _finish(result, journal, for_s)
+
+
+def _say_loss(on_loss: Callable[[], None], line: str) -> None:
+    on_loss()
+    say(line)
+
+
+def _read_plan(
+    config_path: str, shards: tuple[str, ...], seed: int | None, regions: tuple[str, ...], instance: str
+) -> Plan:
+    config = of_shards(load_config(config_path, alerts=True), shards)
+    plan = make_plan(config, Random(seed), regions, instance=instance)
+    check_web_config(plan.config)
+    return with_tried_secrets(plan)
 
 
 def _checked_address(plan: Plan, listen: str | None, for_s: float | None) -> str:
