@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from canary.events import trace_id
 from canary.journal import follow
 from canary.judge.failures import failures
 from tests.support.browser import Browser
@@ -45,7 +46,7 @@ def test_the_search_lists_the_failed_heartbeats_with_their_errors_and_no_other(r
     failed = {trace for trace, one in heartbeats.items() if failures(one) or one.slower_at}
     since_page = {trace for trace in failed if heartbeats[trace].at > report["incident"]["opened_wall"]}
     assert set() < since_page <= listed & heartbeats.keys() <= failed  # no export waits for an alert
-    assert {example["url"].rpartition("/")[2].partition("#")[0] for example in report["examples"]} <= listed
+    assert {trace_id(example) for example in report["incident"]["examples"]} <= listed
     assert all("Error" in text for text in each(chromium, ".ResultItem"))
 
 

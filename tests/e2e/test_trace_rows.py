@@ -203,9 +203,10 @@ def test_the_web_page_of_a_trace_has_the_rows_that_the_other_tests_expect(
 
 
 CUT_NAMES = """[...document.querySelectorAll(".span-row")].filter(row =>
-    row.querySelector(".endpoint-name").getBoundingClientRect().right
+    row.querySelector(".endpoint-name").getBoundingClientRect().left + 50
     > row.querySelector(".span-name-column").getBoundingClientRect().right
 ).map(row => row.innerText)"""
+"""JavaScript that returns the rows with less room for the span's name than `receive` needs."""
 
 
 @pytest.mark.long

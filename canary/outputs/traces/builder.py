@@ -447,8 +447,7 @@ def _row_name(node: str) -> str:
         return node
     if 0 < len(host) <= spans.PEER_MAX:
         return host
-    head = spans.PEER_MAX // 2 - 1
-    return f"{node[:head]}…{(host or node)[head + 1 - spans.PEER_MAX :]}"
+    return f"…{(host or node)[-spans.PEER_END :]}"
 
 
 def _route_attributes(settled: Settled) -> Attributes:

@@ -477,14 +477,14 @@ CLIENT_ID = _attribute(
     MESSAGING,
     "The test client that sent, received, or should have received.",
 )
-PEER_MAX = 14
+PEER_MAX, PEER_END = 11, 7
 """In a window of 1400 px, a longer name pushes the name of the span out of Jaeger's row."""
 PEER = _attribute(
     "peer.service",
     "string",
     [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
     "The node that answered the request, or that serves the receiver, for Jaeger's row of the span. "
-    f"A name of over {PEER_MAX} characters loses its domain and then its middle. Absent if it is unknown.",
+    f"A name of over {PEER_MAX} characters loses its domain, or keeps only its end. Absent if it is unknown.",
 )
 PEER_NAME = _attribute(
     "service.peer.name",
