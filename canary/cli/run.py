@@ -98,9 +98,9 @@ def run(quiet: bool, env_file: Path | None, **options: Any) -> None:
     """
     if quiet and options["for_s"] is None:
         raise click.UsageError("--quiet needs --for")
-    with output_only_on_failure() if quiet else nullcontext(lambda: None) as on_loss:
+    with output_only_on_failure() if quiet else nullcontext():
         if env_file is not None:
             load_env_file(env_file)
         from canary.cli.actions.run import run  # here because it loads most of canary
 
-        run(**options, on_loss=on_loss)
+        run(**options)

@@ -4,7 +4,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from io import StringIO
 from pathlib import Path
@@ -60,27 +60,31 @@ def _assignments(path: Path) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
+class _HeldErrors(StringIO):
+    has_failure = False
+
+
+def say_loss(line: str) -> None:
+    """Print a line about lost results or alerts. It is a failure for `output_only_on_failure`."""
+    from canary.cli.console import say  # here because --help must be fast
+
+    if isinstance(sys.stderr, _HeldErrors):
+        sys.stderr.has_failure = True
+    say(line)
+
+
 @contextmanager
-def output_only_on_failure() -> Iterator[Callable[[], None]]:
-    """Hold back all output of the block, and print it unless the block succeeds or exits with 0.
-
-    After a call of the function that it yields, the output is printed in any case.
-    """
-    out, errors = StringIO(), StringIO()  # in memory, because the disk may be full
-    has_failed = False
-
-    def note_failure() -> None:
-        nonlocal has_failed
-        has_failed = True
-
+def output_only_on_failure() -> Iterator[None]:
+    """Hold back all output of the block, and print it unless the block succeeds or exits with 0."""
+    out, errors = StringIO(), _HeldErrors()  # in memory, because the disk may be full
     try:
         with redirect_stdout(out), redirect_stderr(errors):
-            yield note_failure
+            yield
     except BaseException as end:
         if not isinstance(end, SystemExit) or end.code:
-            note_failure()
+            errors.has_failure = True
         raise
     finally:
-        if has_failed:
+        if errors.has_failure:
             print(out.getvalue(), end="", flush=True)
             print(errors.getvalue(), end="", file=sys.stderr, flush=True)

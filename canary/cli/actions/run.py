@@ -23,6 +23,7 @@ from canary.cli.new_secrets import with_tried_secrets
 from canary.cli.preflight import check_changed_shards, check_web_config
 from canary.cli.reload import AgentRunner
 from canary.cli.systemd import SystemdNotifier
+from canary.cli.unattended import say_loss
 from canary.cli.view import changes_view, view_of
 from canary.config import Shard
 from canary.drivers.network import Sockets
@@ -71,9 +72,8 @@ def run(
     shards: tuple[str, ...] = (),
     json_changes: bool = False,
     verbose: bool = False,
-    on_loss: Callable[[], None] = lambda: None,
 ) -> None:
-    """Run `canary run` with its options. `on_loss` is called if the journal or a destination fails."""
+    """Run `canary run`. The arguments are its options."""
     refuse_journal_over_input(journal, {"config_path": config_path})
     plan = load_plan(
         config_path, regions, seed, partial(of_shards, shards=shards), alerts=True, instance=instance
@@ -114,7 +114,7 @@ def run(
             correction=runner.correction,
             on_serving=result.note_page,
             ports=ports,
-            say_loss=partial(_say_loss, on_loss),
+            say_loss=say_loss,
         )
 
     read_plan = partial(_read_plan, config_path, shards, seed, regions, instance)
@@ -125,11 +125,6 @@ def run(
         if not run_main(partial(runner.run, with_tried_secrets(plan))):
             sys.exit(0 if for_s is None else Health.INCONCLUSIVE.value)
         _finish(result, journal, for_s)
-
-
-def _say_loss(on_loss: Callable[[], None], line: str) -> None:
-    on_loss()
-    say(line)
 
 
 def _read_plan(

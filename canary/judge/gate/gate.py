@@ -490,7 +490,7 @@ class Gate:
             text = "this agent stalled and could not observe enough: run the gate on a machine with less load"
             return Reason.VOID, text
         if not receivers and (unreached := self.unreached_text()):
-            text = f"{unreached}, and no heartbeat passed a node that runs {self.candidate}"
+            text = f"no heartbeat passed a node that runs {self.candidate}: {unreached}"
             return Reason.NO_CANDIDATE, text
         if not receivers:
             return Reason.NO_CANDIDATE, (
