@@ -24,10 +24,12 @@ def deploys_of(timeline: Timeline, failure: FailureRecord) -> tuple[Deploy, ...]
     """Return the deploys that may have caused a failure, oldest first, at most two for each node.
 
     These are the last deploy of each node shortly before the onset, and later deploys of the same builds or
-    of a build that the scope names. So a rollback is not among them. A node's second one is a further new
+    of a build that the scope names. So a rollback is not among them, nor a node that had gone by the onset.
+    A node's second one is a further new
     build that fails too. Deploys that the failure has from an earlier run are kept.
     """
     known = [deploy for deploy in (*failure.deploys, *timeline.deploys) if deploy.shard in failure.shards]
+    known = [deploy for deploy in known if not _had_gone(timeline, failure, deploy)]
     known.sort(key=attrgetter("wall"))
     by_node: dict[tuple[str, str], Deploy] = {}
     for deploy in known:
@@ -66,6 +68,14 @@ def were_just_reached(timeline: Timeline, failure: FailureRecord, period_s: floa
             watched_from_at = min(watched_from_at, timeline.nodes[shard][name].watched_from_at)
     first_test_s = period_s + (0.0 if timeline.balanced.isdisjoint(failure.shards) else SPREAD_S)
     return -AFTER_S <= failure.onset_wall - timeline.wall_offset_s - watched_from_at <= first_test_s
+
+
+def _had_gone(timeline: Timeline, failure: FailureRecord, deploy: Deploy) -> bool:
+    """Return True if the node of a deploy had left before the failure began, and is not blamed for it."""
+    lost = {node.name for results in failure.measured for node in results.lost_nodes}
+    if deploy.node in lost | nodes_in(failure.scope):
+        return False
+    return timeline.gone_at(deploy.shard, deploy.node) < failure.onset_wall - timeline.wall_offset_s - AFTER_S
 
 
 def _further_deploys(

@@ -8,6 +8,7 @@ that time is over, it counts as one. The rules differ in what a mistake costs:
     Does a row count this failed call?    `is_by_restart`       also the drain before it
     Is this probe excused?                `has_restarted`       a refused attempt, or another node or build
     Is the node down?                     `outages`             shorter than half of `session_down`
+    Is the node gone for good?            `may_return`          up to twice as long as its earlier ones
     Does the node keep crashing?          `crashes.py`          at most two in a row with one build
 
 These decide on single tests as they arrive. They also run without a timeline: the ledger as a library, and
@@ -107,6 +108,16 @@ def lost_nodes(timeline: Timeline, shard: str, from_at: float, until_at: float) 
     first = {one.node: one for one in broken if one.node not in reached}
     offset_s = timeline.wall_offset_s
     return [LostNode(name, one.first.at + offset_s, one.is_silence) for name, one in sorted(first.items())]
+
+
+def may_return(timeline: Timeline, shard: str, node: str, since_at: float, now: float) -> bool:
+    """Return True if a node has stopped and returned since this time, and may do so again.
+
+    Kubernetes doubles the pause before each restart of a container.
+    """
+    gaps = [gap for gap in timeline.gaps[shard] if gap.node == node and gap.first.at > since_at]
+    absences_s = [gap.node_back_at - gap.first.at for gap in gaps if gap.node_back_at < inf]
+    return bool(absences_s) and now < gaps[-1].first.at + 2 * max(absences_s)
 
 
 def absent_since(timeline: Timeline, shards: Collection[str]) -> dict[CanaryName, float]:

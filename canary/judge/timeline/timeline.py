@@ -182,6 +182,15 @@ class Timeline:
                 return deploy if deploy.build == session.build else None
         return None
 
+    def gone_at(self, shard: str, name: str) -> float:
+        """Return when a node closed its last session, or left DNS. It is inf if the node may still serve."""
+        node = self.nodes[shard].get(name)
+        if node is None or any(self.last_node_of(canary.name) == name for canary in self.serving(shard)):
+            return inf
+        if shard not in self.balanced:
+            return max(node.seen_at, node.closed_at, node.left_at)
+        return node.closed_at if node.closed_at > node.seen_at else inf
+
     def running_builds(self, shard: str, seen_from_at: float = -inf) -> set[str]:
         """Return the build that each canary has met last, or UNKNOWN for one that has met none.
 

@@ -15,7 +15,7 @@ from canary.judge.incident.witnesses.sightings import EVERYWHERE_MIN, Sightings,
 from canary.judge.ledger.sessions import OLD_S
 from canary.judge.place.evident import nodes_in
 from canary.judge.place.suspects import ENDS, end_nodes
-from canary.judge.timeline import Timeline
+from canary.judge.timeline import Timeline, restarts
 
 SEARCH_MIN_S, SEARCH_MAX_S, SEARCH_PERIODS = 600.0, 1800.0, 60
 """A search is given up after so many periods, within these limits."""
@@ -82,7 +82,8 @@ class Proof:
 
     def note_failed_attempt(self, canary: CanaryName, at: float) -> None:
         if self._sessions.canaries[canary].shard == self.trail.shard:
-            self._search.note_failed_attempt()
+            # A frozen node accepts no session, so all sessions that do open are on other nodes.
+            self._search.count_from_zero()
             self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
 
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
@@ -126,6 +127,11 @@ class Proof:
         self._note_sightings()
         trail.lost -= {nodes for nodes, clean in self._clean.items() if clean >= self._pair_needs}
         tested = self._search.count_tested(now, sightings.failing()) if may_move else set()
+        if any(
+            restarts.may_return(self._sessions, trail.shard, node, self.symptom.onset_at, now)
+            for node in self.unreached_nodes
+        ):
+            self._search.count_from_zero()
         is_everywhere = sightings.check_everywhere()
         if is_everywhere or not (may_hide and is_failing and self._is_balanced):
             trail.failing, trail.lost = set(), set()
@@ -230,7 +236,10 @@ class Proof:
     @property
     def unreached_nodes(self) -> set[str]:
         testing = set[CanaryName]().union(*self._sightings.senders_and_receivers())
-        return self._suspected_nodes() - set(map(self._sessions.node_of, testing)) - {UNKNOWN}
+        suspected = self._suspected_nodes()
+        # During a search, the healthy partners of a node are without a session for moments.
+        blamed = (suspected & self.named_nodes) or suspected
+        return blamed - set(map(self._sessions.node_of, testing)) - {UNKNOWN}
 
     @property
     def is_back(self) -> bool:

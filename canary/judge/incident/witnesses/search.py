@@ -1,7 +1,7 @@
 """Counts the new sessions that have worked since the witnesses of a failure were lost.
 
 If one of ten nodes fails, a new session avoids it nine times in ten. So 44 sessions in a row avoid it less
-than once in a hundred times.
+than once in a hundred times. Only the first session on each named node awaits the results of its tests.
 """
 
 from collections import Counter
@@ -50,17 +50,17 @@ class Search:
         self._trail, self._sessions = trail, sessions
         self._verdict_s, self._min_nodes = verdict_s, min_nodes
         self._new: dict[CanaryName, _NewSession] = {}
+        self._passed = set[tuple[str, str]]()
+        """The named nodes on which a session has passed, each with a role of that session."""
 
     def restart(self) -> None:
-        self._trail.sessions.clear()
+        self.count_from_zero()
         self._new.clear()
 
-    def note_failed_attempt(self) -> None:
-        """Count from zero: the attempt to connect may have met the faulty node.
-
-        A frozen node accepts no session, so all sessions that do open are on other nodes.
-        """
+    def count_from_zero(self) -> None:
+        """Call this if the sessions so far could not have reached the faulty node."""
         self._trail.sessions.clear()
+        self._passed.clear()
 
     def note_success(self, trial: TrialRecord, needed: int, age_s: float) -> None:
         """Count a success for its sessions. Each needs `needed` of them, from the age `age_s` on."""
@@ -89,8 +89,12 @@ class Search:
         """Count the sessions that have passed, and return the canaries that need their next one."""
         tested = set[CanaryName]()
         for canary, session in self._new.items():
-            if canary in failing or now < session.proven_at + self._verdict_s:
+            roles = {(session.node, role) for role in session.clean}
+            has_passed = roles <= self._passed or now >= session.proven_at + self._verdict_s
+            if canary in failing or not has_passed:
                 continue
+            if session.node != UNKNOWN and session.node in self._trail.nodes:
+                self._passed |= roles
             for role in () if session.is_counted else session.clean:
                 self._trail.sessions[role] = self._trail.sessions.get(role, 0) + 1
             session.is_counted = True

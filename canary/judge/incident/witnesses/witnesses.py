@@ -64,13 +64,17 @@ class Witnesses:
                 proof.trail.is_abandoned = False
             may_hide = not any(other.explains(proof) for other in proofs)
             proof.advance(now, may_hide, current.is_failing(), may_move)
-        if self.is_searching(name) or any(proof.awaits_turn for proof in proofs):
+        # If its node is gone, the successes on the other nodes are all that can show the end.
+        if any(proof.awaits_turn or (proof.is_searching and not proof.unreached_nodes) for proof in proofs):
             current.forget_successes()
         doubted = [proof for proof in proofs if proof.doubt]
         quiet_from_at = current.last_failure_at()
         if not current.failure.unobserved:
             stalls_at = (one.at for one in self._history.stalls)  # a stall excuses the failures
-            quiet_from_at = max([quiet_from_at, *stalls_at, *(one.unclear_until for one in doubted)])
+            # An alarm may come long after its failures. Its page must not begin with a pause.
+            opened_at = current.failure.opened_wall - self.sessions.wall_offset_s
+            unclear_until = (proof.unclear_until for proof in doubted)
+            quiet_from_at = max([quiet_from_at, opened_at, *stalls_at, *unclear_until])
         is_quiet = all(may_move and one.is_quiet_since(quiet_from_at) for one in doubted)
         are_back = bool(doubted) and all(one.is_back for one in doubted)
         if is_quiet and not are_back:
