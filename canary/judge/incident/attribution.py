@@ -13,8 +13,10 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Conjunction, FailureRecord, Kind, Rate, Rule
+from canary.events.alarms import APART_S
 from canary.judge.incident.cause import (
     BETWEEN_NODES,
+    TOGETHER_S,
     Fault,
     find_faults,
     have_one_cause,
@@ -75,6 +77,8 @@ class Attribution:
         """The places of faults that other incidents gave up, the latest `PLACES_MAX`."""
         self._unconfirmed: dict[Kind, dict[frozenset[str], _Sightings]] = {}
         """The faults that seem to have another cause, by their kind and nodes."""
+        self._everywhere_at: dict[tuple[Kind, str], float] = {}
+        """When each kind of failure was last shown on all nodes of a shard."""
 
     @property
     def has_unconfirmed_faults(self) -> bool:
@@ -109,6 +113,12 @@ class Attribution:
         faults = [fault for symptom in self._symptoms.by_alarm.values() for fault in faults_of(symptom)]
         if not faults:
             return
+        for fault in faults:
+            symptom = self._symptoms.by_alarm[fault.kind]
+            if fault.is_everywhere and fault.rule.conjunctions[0] in symptom.present.scope.places:
+                self._everywhere_at |= {
+                    (fault.kind, shard): symptom.newest_at for shard in fault.place.shards
+                }
         if last := self.cause:
             self.cause = max(faults, key=lambda fault: (share_a_place(last, fault), fault.kind is last.kind))
         else:
@@ -142,7 +152,7 @@ class Attribution:
             for fault in self._faults_elsewhere(symptom, history, now):
                 is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
                 is_current = fault.last_at >= recovered_at
-                if self.has_cause_of(fault, failure):
+                if self.has_cause_of(fault, failure) or self._is_uneven_part(fault, self.cause, recovered_at):
                     self._note_spread(self.cause, fault)
                 elif is_strong and is_current and not symptom.shards.isdisjoint(fault.shards):
                     times, last_at = before.get(fault.place.nodes, _Sightings())
@@ -152,6 +162,18 @@ class Attribution:
                     else:
                         unconfirmed = self._unconfirmed.setdefault(kind, {})
                         unconfirmed[fault.place.nodes] = _Sightings(times, fault.last_at)
+
+    def _is_uneven_part(self, fault: Fault, cause: Fault, recovered_at: float) -> bool:
+        """Return True if `fault` may be the place at which a wider failure happens to be worst.
+
+        That failure has begun with it at one of its nodes, or was shown on its whole shards.
+        """
+        for known in (cause, *self._with_same_cause.values()):
+            have_begun_together = known.kind is fault.kind and abs(known.onset_at - fault.onset_at) <= APART_S
+            if have_begun_together and known.place.nodes & fault.place.nodes:
+                return True
+        from_at = max(recovered_at, fault.onset_at - TOGETHER_S)
+        return all(self._everywhere_at.get((fault.kind, shard), -inf) > from_at for shard in fault.shards)
 
     def _note_spread(self, cause: Fault, fault: Fault) -> None:
         # While one of the error texts is not known, the two may still turn out to differ.
