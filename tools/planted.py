@@ -259,8 +259,8 @@ BUGS = (
     Bug(
         "share: the mean includes the time after the last failure",
         "judge/incident/measuring/reading",
-        "last_at = (self._failure.last_failure_wall or inf) - self._offset_s",
-        "last_at = inf",
+        "return (self._failure.last_failure_wall or inf) - self._offset_s",
+        "return inf",
         play="dead_node",
     ),
     Bug(

@@ -429,7 +429,7 @@ NAMES: dict[str, str] = {
     "canary.events.facts.Step": "canary.events.facts.ProbeStep",
     "canary.evidence.Rounds": "canary.judge.detector.evidence.RoundCounter",
     "canary.events.alarms.FailingUsers": "canary.events.places.FailingUsers",
-    "canary.events.alarms.GROWN_FACTOR": "canary.outputs.news.differences.GROWN_FACTOR",
+    "canary.events.alarms.GROWN_FACTOR": "canary.judge.results.leading.GROWN_FACTOR",
     "canary.events.alarms.GROWN_SHARE": "canary.outputs.news.differences.GROWN_SHARE",
     "canary.events.alarms.Incident": "canary.events.incidents.Incident",
     "canary.events.alarms.IncidentChanged": "canary.events.incidents.IncidentChanged",

@@ -95,8 +95,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     current: Rate = Rate(0, 0)
     """As `deliveries`, for the last rounds: the share that fails now. Its total is 0 unless the state is failing and it is known."""
     worst: Rate = Rate(0, 0)
-    """The highest value of `current`, and at least `deliveries`. Its total is 0 in records of earlier
-    versions."""
+    """As `deliveries`, for the worst stretch between two changes of the share. It is at least `current` and
+    `deliveries`. Its total is 0 in records of earlier versions."""
     last_failure_wall: float | None = None
     """When the last failure so far was due. None in records of earlier versions."""
     recovering: Recovering | None = None
@@ -209,6 +209,11 @@ class FailureRecord(Struct, frozen=True, gc=False):
     def has_stopped(self) -> bool:
         """True if the failures that it describes are not seen any more."""
         return self.has_paused or not self.is_failing
+
+    @property
+    def closed_in_doubt(self) -> Unobserved | None:
+        """`unobserved`, once it is resolved. Until then canary searches, and messages state no doubt."""
+        return None if self.resolved_wall is None else self.unobserved
 
     @property
     def ended_wall(self) -> float | None:

@@ -91,6 +91,8 @@ class ResultRow(Struct, frozen=True, gc=False):
     """The named nodes of sender and receiver between which tests keep failing or being slow; at most 32."""
     is_exact: bool = False
     """True if chance has no part in its share: in several whole rounds, the same routes were affected."""
+    is_steady: bool = False
+    """In a row of `worst`: True if the failure has had about this share for its whole time."""
 
     @property
     def kind(self) -> Kind | None:
@@ -142,7 +144,7 @@ class ShardResults(Struct, frozen=True, gc=False):
     recent: tuple[ResultRow, ...]
     """The latest rows. A chat without store and replay has no row for its history."""
     worst: tuple[ResultRow, ...]
-    """For each activity, the row of the time at which it hurt most."""
+    """For each activity, the row of the time in which it hurt most. For a steady failure, that is all of it."""
     lost_nodes: tuple[LostNode, ...] = ()
     connected_nodes: tuple[ConnectedNode, ...] = ()
     faulty_builds: tuple[str, ...] = ()

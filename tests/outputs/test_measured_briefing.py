@@ -9,6 +9,7 @@ from canary.events import (
     CommonNode,
     ConnectedNode,
     Deploy,
+    Episode,
     ErrorClass,
     ErrorCode,
     Form,
@@ -27,6 +28,7 @@ from canary.events import (
     Scope,
     ShardResults,
     Topology,
+    Unobserved,
 )
 from canary.judge.place.suspects import ENDS
 from canary.judge.results.rows import ACTIVITIES
@@ -35,6 +37,7 @@ from canary.outputs.briefing.next_step import STEPS, WORDS, Action, Advice
 from canary.outputs.briefing.updates import update_text
 from canary.outputs.news.claim import claim_of
 from canary.outputs.news.differences import news_between
+from canary.outputs.text import time_text
 from tests.outputs.records import incident
 from tests.support.golden import assert_golden
 
@@ -211,7 +214,7 @@ def test_each_action_has_words_and_a_row_of_the_table():
     assert WORDS.keys() == set(Action) == {step.action for step in STEPS} - {None}
 
 
-def test_an_update_states_what_has_changed_since_the_last_message():
+def test_an_update_states_what_was_added_and_not_what_the_last_message_said():
     def loss(failed: int, *nodes: str) -> Incident:
         rules = tuple(Rule(((("receiver.node", node),),), Rate(9, 9)) for node in nodes)
         row = failing(Kind.UNDELIVERED, failed, 9, alarm=RowAlarm.OWN)
@@ -219,16 +222,16 @@ def test_an_update_states_what_has_changed_since_the_last_message():
 
     assert update_text(loss(3, "n1"), loss(3, "n1"), has_relapsed=True) == "It fails again."
     spread = update_text(loss(3, "n1"), loss(6, "n1", "n2"), has_relapsed=False)
-    assert spread == "The share was 33%. Now also: n2. The next step is new."
+    assert spread == "Now also: n2."
     moved = update_text(loss(3, "n1"), loss(3, "n2"), has_relapsed=False)
-    assert moved == "The place was n1. The next step is new."
+    assert moved == ""
     slow_node, reads = measured(Kind.LATE, NOWHERE, SLOW_NODE), failing(Kind.UNREADABLE, 3, 9)
     wider = update_text(slow_node, measured(Kind.LATE, NOWHERE, SLOW_NODE, reads), has_relapsed=False)
     assert wider == "Now also affected: history."
     beside = measured(Kind.LATE, NOWHERE, SLOW_NODE, replace(reads, alarm=RowAlarm.OTHER))
-    assert "Another incident affects: history." in update_text(slow_node, beside, has_relapsed=False)
+    assert update_text(slow_node, beside, has_relapsed=False) == ""
     refused = update_text(loss(3), measured(Kind.REJECTED, NOWHERE, ALL_REFUSED), has_relapsed=False)
-    assert refused.startswith("The last alert was: 33% of messages do not arrive.")
+    assert refused == ""
 
 
 @pytest.mark.parametrize(
@@ -276,6 +279,30 @@ def test_an_alarm_for_a_row_that_the_last_alert_has_shown_is_no_news():
 def test_a_failure_that_may_have_begun_before_its_first_test_has_a_least_duration():
     record = measured(Kind.LATE, NOWHERE, SLOW_NODE, resolved_wall=ONSET + 60, may_be_older=True)
     assert "or earlier, for at least" in briefing(record).headline
+
+
+def test_a_headline_has_the_times_of_its_own_row():
+    episodes = (
+        Episode(Kind.UNCONNECTABLE, ONSET, ONSET + 129, False),
+        Episode(Kind.REJECTED, ONSET + 30, ONSET + 92, False),
+    )
+    rows = failing(Kind.UNCONNECTABLE, 9, 27, alarm=RowAlarm.OWN), replace(ALL_REFUSED, is_steady=True)
+    times = {"last_failure_wall": ONSET + 129, "resolved_wall": ONSET + 250}
+    record = measured(Kind.UNCONNECTABLE, NOWHERE, *rows, also=(Kind.REJECTED,), episodes=episodes, **times)
+    headline = briefing(record).headline
+    assert ": 100% of sends failed" in headline
+    assert f"from {time_text(ONSET + 30, 0.0)} for 1 min 2 s" in headline
+
+
+def test_an_open_incident_states_no_doubt_and_no_advice_about_a_node_that_is_gone():
+    at_n2 = Scope((Rule(((("receiver.node", "n2"),),), Rate(9, 9)),), Rate(0, 18))
+    record = measured(Kind.UNDELIVERED, at_n2, failing(Kind.UNDELIVERED, 9, 27, alarm=RowAlarm.OWN))
+    assert "n2" in briefing(record).next_step
+    gone = replace(record, unreached_nodes=("n2",))
+    searching = replace(gone, has_paused=True, unobserved=Unobserved.MOVED)
+    assert [briefing(state).next_step for state in (gone, searching)] == ["", ""]
+    assert "may still go on" not in briefing(searching).text
+    assert "may still go on" in briefing(replace(searching, resolved_wall=ONSET + 900)).headline
 
 
 def test_a_node_that_is_down_is_not_named_a_second_time():

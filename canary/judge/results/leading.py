@@ -1,9 +1,12 @@
 """Chooses the row that hurts most, which becomes the headline, and the worst time of each row."""
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple
 
-from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
+from msgspec.structs import replace
+
+from canary.events import Activity, Kind, Rate, ResultRow, RowAlarm, RowState
+from canary.judge.incident.scope import contrast
+from canary.judge.results.stretches import CHANGED
 
 TESTS_MIN = 5
 """A row with fewer tests and no alarm leads only if no other row of its rank fails."""
@@ -15,34 +18,31 @@ of several rows, and chance would change the headline from one alert to the next
 CHANCE_ERRORS = 2.5
 """Chance explains a share that is at most so many standard errors above the true one: 99 % of all shares."""
 
+GROWN_FACTOR = 1.2
+"""Two shares are about equal unless one is this many times the other."""
+
 IRREVERSIBLE = frozenset({Kind.LOST, Kind.MISDELIVERED})
 
 
-class Stretch(NamedTuple):
-    """The time since a failure last changed."""
-
-    from_wall: float
-    round_s: float
-    """Each sender has one turn in this time."""
+def is_about_equal(share: float, other: float) -> bool:
+    return max(share, other) < GROWN_FACTOR * min(share, other)
 
 
 def leading_row(rows: Iterable[ResultRow]) -> ResultRow | None:
     """Return the failing or slow row with the highest `harm_of`. None if there is no such row."""
     own = [row for row in rows if row.hurts and row.alarm is not RowAlarm.OTHER]
-    own = [row for row in own if not (_is_sample(row) and any(is_chance_peak(row, one) for one in own))]
+    own = [row for row in own if not (_is_sample(row) and any(_is_chance_peak(row, other) for other in own))]
     # `max` returns the first of equal rows, so their order decides a tie.
     return max(own, key=harm_of, default=None)
 
 
-def is_chance_peak(row: ResultRow, other: ResultRow) -> bool:
+def _is_chance_peak(row: ResultRow, other: ResultRow) -> bool:
     """Return True if only chance may have given `row` a larger share than `other`, which has far more tests.
 
     If a third of all tests fail, three of five do so every fifth time.
     """
     is_comparable = harm_within_row(row)[:-1] == harm_within_row(other)[:-1]
     if not is_comparable or row.share <= other.share or other.affected < 2 * row.affected:
-        return False
-    if row.share == 1 and not _is_sample(row):  # a total failure, which `other` has only after its repair
         return False
     return row.share <= other.share + CHANCE_ERRORS * row.standard_error(other.share)
 
@@ -84,13 +84,12 @@ def row_of_alarm(row: ResultRow, before: ResultRow | None) -> ResultRow:
     return before if before and before.alarm is RowAlarm.OWN and not shows_failure else row
 
 
-def worst_rows(
-    recent: Sequence[ResultRow], before: Sequence[ResultRow], stretch: Stretch
-) -> tuple[ResultRow, ...]:
+def worst_rows(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[ResultRow, ...]:
     """Return the worst row of each activity.
 
     A failure counts if it has the incident's alarm, has led, or came with the worst row that has led. It no
-    longer counts once another incident has the alarm for it.
+    longer counts once another incident has the alarm for it. A row that works counts only if it was tested
+    during the worst time.
     """
     foreign = {row.activity for row in recent if row.alarm is RowAlarm.OTHER}
     before = [
@@ -98,28 +97,33 @@ def worst_rows(
     ]
     leading, worst = leading_row(recent), {row.activity: row for row in before}
     is_peak = leading is not None and leading_row([leading, *before]) is leading
-    has_sent_nothing = any(row.activity is Activity.SEND and 0 < row.failed == row.tests for row in before)
     for row in recent:
-        known = worst.get(row.activity)
         is_beside_peak = is_peak and row.alarm is RowAlarm.NONE
         if row.hurts and (row is leading or row.alarm is RowAlarm.OWN or is_beside_peak):
-            replaces = known is None or not known.hurts or is_worse(row, known, stretch)
-        elif row.activity is Activity.RECEIVE and known and has_sent_nothing:
-            replaces = False  # these deliveries are from after the worst time
-        else:
-            replaces = not row.hurts and (known is None or known.state is RowState.UNTESTED)
-        if replaces:
+            worst[row.activity] = _worse_of(row, worst.get(row.activity))
+    peak = leading_row(worst.values())
+    for row in recent:
+        known = worst.get(row.activity)
+        if row.hurts or (known and known.state is not RowState.UNTESTED):
+            continue
+        is_from_later = peak is not None and row.from_wall > peak.until_wall
+        if known is None or not is_from_later:
             worst[row.activity] = row
     return tuple(worst[activity] for activity in Activity if activity in worst)
 
 
-def is_worse(row: ResultRow, worst: ResultRow, stretch: Stretch) -> bool:
-    """Return True if `row` is worse than `worst`, or has measured the same stretch better."""
-    is_higher = (harm_within_row(row), row.affected) > (harm_within_row(worst), worst.affected)
-    if row.kind is not worst.kind:
-        return is_higher
-    is_same_stretch = worst.until_wall >= stretch.from_wall or _is_sample(worst)
-    lacks_senders = worst.until_wall < stretch.from_wall + stretch.round_s and row.affected > worst.affected
-    if is_same_stretch and (lacks_senders or is_chance_peak(worst, row)):
-        return True
-    return is_higher and not is_chance_peak(row, worst)
+def _worse_of(row: ResultRow, known: ResultRow | None) -> ResultRow:
+    """Return the worse of a new row and the worst so far, with `is_steady` for both."""
+    if known is None or not known.hurts:
+        return replace(row, is_steady=True)
+    if _is_sample(row) and row.kind is known.kind and row.from_wall <= known.from_wall:
+        # Such a row has all calls of its stretch. Those after the last failure may follow the repair.
+        if row.affected <= known.affected:
+            return known
+        further = Rate(
+            row.affected - known.affected, max(row.tests - known.tests, row.affected - known.affected)
+        )
+        if row.share >= known.share or contrast(Rate(known.affected, known.tests), further) < CHANGED:
+            return replace(row, is_steady=known.is_steady)
+    worse = max(known, row, key=lambda each: (harm_within_row(each), each.affected))
+    return replace(worse, is_steady=known.is_steady and is_about_equal(row.share, known.share))

@@ -32,6 +32,8 @@ NOTABLE_SHARE = 0.1
 
 NODE_PAIRS_MAX = 32
 
+NOT_IN_TIME = frozenset({Kind.UNDELIVERED, Kind.LATE})
+"""A share counts these together, because a message is missing until it arrives late."""
 
 _KINDS = {
     Activity.CONNECT: (Kind.DETACHED, Kind.UNCONNECTABLE),
@@ -65,6 +67,15 @@ class Alarms(NamedTuple):
         return RowAlarm.OTHER if alike & self.other else RowAlarm.NONE
 
 
+def counted_kinds(row: ResultRow) -> Set[Kind]:
+    """Return the kinds of failure that the share in the words for a row counts. A slow row has none."""
+    if row.state is RowState.SLOW or row.kind is None:
+        return frozenset()
+    if row.activity is not Activity.RECEIVE:
+        return frozenset(Kind)
+    return NOT_IN_TIME if row.kind in NOT_IN_TIME else {row.kind}
+
+
 def alarmed_kinds(incident: FailureRecord) -> set[Kind]:
     """Return the kinds of failure of an incident that rows count. It counts its lookups itself."""
     kinds = {kind for kind in (incident.kind, *incident.also) if ASPECTS[kind] is not Aspect.LOOK}
@@ -83,7 +94,7 @@ def row_of(
         return ResultRow(activity, RowState.UNTESTED)
     failed = [one for one in results if one.failed]
     slow = [one for one in results if one.is_slow and not one.failed]
-    kinds = _in_order(Counter(one.failed for one in failed if one.failed), len(results), alarms.own)
+    kinds = kinds_in_order(Counter(one.failed for one in failed if one.failed), len(results), alarms.own)
     code, reason = _main_error(failed)
     row = ResultRow(activity, RowState.OK, len(results), len(failed), len(slow), kinds, code, reason)
     row = max([row, *_hurting_forms(row, alarms)], key=_priority)
@@ -94,7 +105,7 @@ def row_of(
     return replace(row, latency_s=median_s(timed), node=common_node(rates), node_pairs=_node_pairs(rates))
 
 
-def _in_order(counts: Counter[Kind], tests: int, alarmed: Set[Kind]) -> tuple[tuple[Kind, int], ...]:
+def kinds_in_order(counts: Counter[Kind], tests: int, alarmed: Set[Kind]) -> tuple[tuple[Kind, int], ...]:
     """Return the counts with the gravest kind first. A kind that is rare and has no alarm comes last."""
 
     def rank(kind: Kind) -> tuple[bool, bool, int]:
@@ -181,11 +192,12 @@ def _sum(rows: Sequence[ResultRow]) -> ResultRow:
     return replace(
         main,
         tests=tests,
-        kinds=_in_order(kinds, tests, {main.kind} if main.kind else set()),
+        kinds=kinds_in_order(kinds, tests, {main.kind} if main.kind else set()),
         failed=sum(row.failed for row in alike),
         slow=sum(row.slow for row in alike),
         node=node,
         is_exact=all(row.is_exact for row in alike),
+        is_steady=all(row.is_steady for row in same_state),
         node_pairs=tuple(sorted(pairs))[:NODE_PAIRS_MAX],
         send_share=next((row.send_share for row in (main, *alike) if row.send_share is not None), None),
         from_wall=min(row.from_wall for row in alike),

@@ -172,7 +172,7 @@ class Notification:
     @property
     def is_unobserved(self) -> bool:
         """True if the failure is no longer seen, and may still go on."""
-        return self.incident is not None and self.incident.unobserved is not None
+        return self.incident is not None and self.incident.closed_in_doubt is not None
 
     @property
     def thread(self) -> str:

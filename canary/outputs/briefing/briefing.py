@@ -117,13 +117,12 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     """
     findings = findings_of(incident)
     place = findings.place
-    may_go_on = incident.unobserved or (incident.is_failing and incident.unreached_nodes)
-    advice = advice_for(findings) if may_go_on or not incident.has_stopped else None
+    advice = advice_for(findings) if incident.closed_in_doubt or not incident.has_stopped else None
     changed = changed_text(incident, place) if findings.kind else ""
     where = place_text(place, incident.has_stopped, with_builds=not changed)
     if coverage := incident.coverage:
         where = f"Where: only {names_text(coverage.nodes)} reached. A failure elsewhere would not be noticed."
-    has_headline_of_end = incident.recovering or incident.unobserved
+    has_headline_of_end = incident.recovering or incident.closed_in_doubt
     held = f"No alert was sent, because it began during maintenance: {quoted(incident.maintenance)}."
     return Briefing(
         headline=headline(incident, shown_s),
@@ -156,7 +155,7 @@ def findings_of(incident: Incident) -> Findings:
         is_rate_limited=part.is_rate_limited,
         restarting=restarting if incident.restarting else None,
         coverage=incident.coverage,
-        unobserved=incident.unobserved,
+        unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
         has_no_session=any(one.kind is Kind.DETACHED and one.share == 1 for one in result_rows(incident)),
     )
@@ -218,7 +217,7 @@ def briefing_gist(incident: Incident) -> object:
         if row.state in (RowState.FAILING, RowState.SLOW)
     ]
     return (
-        (brief.phase, incident.unobserved, incident.shards, incident.subject, brief.leading, failing),
+        (brief.phase, incident.closed_in_doubt, incident.shards, incident.subject, brief.leading, failing),
         [(part.function, part.kind, part.also, part.is_failing) for part in incident.by_function],
         (brief.place.paths, brief.place.nodes, brief.place.pattern, brief.place.is_chat_down),
         incident.path and (incident.path.finding, incident.path.works_from),

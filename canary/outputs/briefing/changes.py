@@ -30,8 +30,10 @@ def deploys_at(incident: Incident, place: Place) -> list[Deploy]:
     # Failing users point to a build only if they failed on its first nodes alone, as an earlier scope shows.
     if incident.users and not incident.earlier:
         return []
-    nodes = place.nodes
-    return [deploy for deploy in incident.deploys if not nodes or deploy.node in nodes]
+    deploys = [deploy for deploy in incident.deploys if not place.nodes or deploy.node in place.nodes]
+    if incident.since_wall > incident.onset_wall:  # a later failure owes nothing to a build that is gone
+        return [deploy for deploy in deploys if deploy.build not in incident.cleared_builds]
+    return deploys
 
 
 def suspects_of(incident: Incident, place: Place) -> Suspects:
@@ -90,7 +92,8 @@ def changed_text(incident: Incident, place: Place) -> str:
         texts.append(f"{text}, then {names_text(one.node for one in later)}." if later else f"{text}.")
     if not incident.has_stopped and (gone := suspects_of(incident, place).gone):
         texts.append(f"{_gone_text(gone)}, and not tested since.")
-    if not incident.has_stopped and (cleared := incident.cleared_builds):
+    cleared = [build for build in incident.cleared_builds if any(deploy.build == build for deploy in deploys)]
+    if cleared and not incident.has_stopped:
         texts.append(f"The failure goes on without {names_text(cleared)}.")
     return one_line(f"Changed: {sentences(*texts)}") if texts else ""
 
@@ -116,7 +119,7 @@ def ending_text(incident: Incident, place: Place) -> str:
     if left := incident.left_nodes:
         verb = agreeing("is", "are", left)
         texts.append(f"{names_text(left)} {verb} no longer listed in DNS, and so not tested.")
-    if (unreached := incident.unreached_nodes) and not incident.unobserved:
+    if (unreached := incident.unreached_nodes) and not incident.closed_in_doubt:
         texts.append(f"{names_text(unreached)} {agreeing('was', 'were', unreached)} not tested again.")
     return sentences(*texts)
 

@@ -21,6 +21,7 @@ from canary.events import (
     Scope,
     Unobserved,
 )
+from canary.events.alarms import APART_S
 from canary.functions import TEXT
 from canary.judge.place.suspects import (
     described_parts,
@@ -32,6 +33,7 @@ from canary.judge.place.suspects import (
     scope_nodes,
 )
 from canary.judge.results.leading import TESTS_MIN, leading_row
+from canary.judge.results.rows import ACTIVITIES, NOT_IN_TIME, counted_kinds
 from canary.outputs.briefing.changes import SELDOM_TESTED
 from canary.outputs.briefing.functions import (
     function_symptom,
@@ -64,9 +66,6 @@ _SLOW_NOUNS = {
     Activity.HISTORY: "history reads",
 }
 
-_NOT_IN_TIME = {Kind.UNDELIVERED, Kind.LATE}
-"""A headline counts these together, because a message is missing until it arrives late."""
-
 _DOUBTS = {
     Unobserved.MOVED: "the failing connections have ended, and new connections may be on other nodes",
     Unobserved.RESTARTED: "canary has restarted, and can test only new connections",
@@ -76,7 +75,7 @@ _DOUBTS = {
 def headline(incident: Incident, shown_s: float) -> str:
     """Return the headline, with the shards. `shown_s` is as for `briefing`."""
     clause = _state_clause(incident, shown_s)
-    names_shards = is_down(incident) and not (incident.recovering or incident.unobserved)
+    names_shards = is_down(incident) and not (incident.recovering or incident.closed_in_doubt)
     return clause if names_shards else f"{names_text(incident.shards)}: {clause}"
 
 
@@ -116,15 +115,20 @@ def rows_symptom(rows: Sequence[ResultRow], kind: Kind, is_over: bool = False) -
         return symptom_text(kind, is_over)
     if row.state is RowState.SLOW:
         clause = in_tense(f"{_SLOW_NOUNS[row.activity]} {ARE_SLOW}", is_over)
-        return ": ".join(filter(None, (_with_share(clause, row.share, is_over), slow_text(row))))
+        return ": ".join(
+            filter(None, (_with_share(clause, row.share, is_over and not row.is_steady), slow_text(row)))
+        )
     assert row.kind is not None
-    wording, share = WORDINGS[row.kind], _failed_share(row, rows)
+    wording, counted = WORDINGS[row.kind], _counted_row(row, rows)
     suffers, code = wording.suffers, row.code
     if is_given_up(row):
         suffers, code = "[get|got] no answer", None
-    elif row.kind in _NOT_IN_TIME and _NOT_IN_TIME.issubset(dict(row.kinds)):
+    elif row.kind in NOT_IN_TIME and NOT_IN_TIME.issubset(dict(row.kinds)):
         suffers = "[do|did] not arrive in time"
-    clause = _with_code(_with_share(in_tense(f"{wording.noun} {suffers}", is_over), share, is_over), code)
+    clause = in_tense(f"{wording.noun} {suffers}", is_over)
+    if counted:
+        clause = _with_share(clause, _failed_share(counted), is_over and not counted.is_steady)
+    clause = _with_code(clause, code)
     return f"{clause}: {late_text(row)}" if row.kind is Kind.LATE and late_text(row) else clause
 
 
@@ -156,18 +160,19 @@ def _kind_in_words(row: ResultRow) -> Kind | None:
     return Kind.UNREADABLE if row.activity is Activity.HISTORY else Kind.LATE
 
 
-def _failed_share(row: ResultRow, rows: Sequence[ResultRow]) -> float:
-    """Return the share for the words of the row's kind, or 0 if there is none."""
+def _counted_row(row: ResultRow, rows: Sequence[ResultRow]) -> ResultRow | None:
+    """Return the row that has the share for the words of `row`. None if there is no such share."""
     if not row.tests or row.kind is Kind.MISDELIVERED:  # a leak is no share of the deliveries
-        return 0.0
-    alarmed = (one for one in rows if one.alarm is RowAlarm.OWN)
-    missing = next((one for one in alarmed if one.kind is Kind.UNDELIVERED), None)
+        return None
+    alarmed = (other for other in rows if other.alarm is RowAlarm.OWN and other.tests)
+    missing = next((other for other in alarmed if other.kind is Kind.UNDELIVERED), None)
     if row.kind is Kind.LOST and missing:  # only the missing messages were counted
-        return _failed_share(missing, rows) if row.failed == row.tests else 0.0
-    if row.activity is not Activity.RECEIVE:
-        return row.share
-    alike = _NOT_IN_TIME if row.kind in _NOT_IN_TIME else {row.kind}
-    return sum(count for kind, count in row.kinds if kind in alike) / row.tests
+        return missing if row.failed == row.tests else None
+    return row
+
+
+def _failed_share(row: ResultRow) -> float:
+    return sum(count for kind, count in row.kinds if kind in counted_kinds(row)) / row.tests
 
 
 def _with_share(clause: str, share: float, is_worst: bool) -> str:
@@ -240,7 +245,7 @@ def _users_symptom(users: FailingUsers, is_over: bool) -> str:
 
 
 def _state_clause(incident: Incident, shown_s: float) -> str:
-    if doubt := incident.unobserved:
+    if doubt := incident.closed_in_doubt:
         what = "" if incident.function == TEXT else f" of {nouns_text(incident.by_function)}"
         nodes = names_text(incident.unreached_nodes)
         reason = f"test clients no longer reach {nodes}" if nodes else _DOUBTS[doubt]
@@ -270,13 +275,40 @@ def _recovered_part(incident: Incident) -> str:
     return f"{part} at {names_text(nodes)}" if is_tested else part
 
 
+def _times(incident: Incident) -> tuple[float, float]:
+    """Return when the failure in the headline began, and when it was last seen.
+
+    Other activities may have failed for longer.
+    """
+    begin_wall = incident.since_wall
+    last_wall = incident.last_failure_wall or incident.onset_wall + incident.duration_s
+    row = incident_leading_row(incident)
+    if row is None or is_down(incident) or len(incident.parts) > 1:
+        return begin_wall, last_wall
+    episodes = [episode for episode in incident.episodes if episode.is_present or not incident.is_failing]
+    own = [episode for episode in episodes if ACTIVITIES[episode.kind] is row.activity]
+    if own:
+        own_begin_wall = min(episode.begin_wall for episode in own)
+        own_last_wall = max(episode.last_wall for episode in own)
+    elif episodes and row.tests and row.alarm is RowAlarm.NONE and not incident.is_failing:
+        own_begin_wall, own_last_wall = max(row.from_wall, begin_wall), min(row.until_wall, last_wall)
+    else:
+        return begin_wall, last_wall
+    if len(own) < len(episodes) and abs(own_begin_wall - begin_wall) > APART_S:
+        begin_wall = own_begin_wall
+    if len(own) < len(episodes) and own_last_wall < last_wall - APART_S:
+        last_wall = own_last_wall
+    return begin_wall, last_wall
+
+
 def _when(incident: Incident, shown_s: float) -> str:
-    onset = time_text(incident.since_wall, max(shown_s, incident.duration_s))
+    begin_wall, last_wall = _times(incident)
+    onset = time_text(begin_wall, max(shown_s, incident.duration_s))
     if incident.has_paused:
-        return f"from {onset} to {time_text(incident.last_failure_wall or 0.0, shown_s)}"
+        return f"from {onset} to {time_text(last_wall, shown_s)}"
     if incident.is_failing:
         return f"since {onset}"
-    lasted = duration_text(incident.duration_s)
+    lasted = duration_text(max(last_wall - begin_wall, 0.0))
     # Lookups, renewals, probes and visits have long gaps. So a failure may begin before the first that meets
     # it, and end after the last.
     is_sampled = ASPECTS[incident.kind] in SELDOM_TESTED

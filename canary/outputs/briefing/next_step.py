@@ -127,6 +127,7 @@ class Findings(NamedTuple):
     """The nodes that keep restarting; empty if they have no names."""
     coverage: NodeCoverage | None = None
     unobserved: Unobserved | None = None
+    """Set if the incident is closed without proof."""
     unreached: tuple[str, ...] = ()
     has_no_session: bool = False
     """True if the row for connect shows that all test clients have lost their sessions."""
@@ -158,6 +159,14 @@ def _if(fits: object, names: Sequence[str] = ()) -> Names:
 def _error_step(error_class: ErrorClass, action: Action) -> Step:
     words = ERRORS[error_class]
     return Step(f"the class of error is *{words}*", action, lambda now: _if(now.error_class is error_class))
+
+
+def _nodes_in_doubt(now: Findings) -> Names:
+    return _if(now.unobserved is Unobserved.MOVED, now.unreached or ["each node"])
+
+
+def _reached_nodes(now: Findings) -> Names:
+    return [node for node in now.place.nodes if node not in now.unreached] or None
 
 
 def _dead_network(now: Findings) -> Names:
@@ -214,6 +223,8 @@ def _node_to_take_out(now: Findings) -> Names:
     place = now.place
     if now.function != TEXT or now.topology.is_federated or place.has_rivals:
         return None
+    if not set(place.nodes).isdisjoint(now.unreached):
+        return None
     if place.down:
         return _if(place.working, place.down)
     if place.cut_off_node:
@@ -245,14 +256,9 @@ def _fails_everywhere(now: Findings) -> Names:
 
 STEPS = (
     Step("canary reaches too few nodes", Action.REACH_MORE_NODES, lambda now: _if(now.coverage)),
-    Step("canary no longer reaches the failing nodes", Action.TEST_NODES, lambda now: now.unreached or None),
+    Step("it is closed, and no test has shown a repair", Action.TEST_NODES, _nodes_in_doubt),
     Step(
-        "the failing connections have ended, and their nodes have no names",
-        Action.TEST_NODES,
-        lambda now: _if(now.unobserved is Unobserved.MOVED, ["each node"]),
-    ),
-    Step(
-        "a restart of canary has closed the failing connections",
+        "it is closed, because a restart of canary has ended the failing connections",
         Action.TEST_OLD_CLIENT,
         lambda now: _if(now.unobserved is Unobserved.RESTARTED),
     ),
@@ -299,7 +305,7 @@ STEPS = (
     Step("only older connections fail", Action.RECONNECT_CLIENTS, _has_form(Form.OLD_DEAF)),
     Step("only new connections get no messages", Action.CHECK_SUBSCRIPTIONS, _has_form(Form.NEW_DEAF)),
     Step("all test clients are disconnected", Action.CHECK_SERVERS, lambda now: _if(now.has_no_session)),
-    Step("nodes are named", Action.READ_LOGS, lambda now: now.place.nodes or None),
+    Step("nodes are named that canary still reaches", Action.READ_LOGS, _reached_nodes),
     Step(
         "one function fails on all tested nodes; the step names its usual parts",
         Action.CHECK_FUNCTION,

@@ -116,7 +116,7 @@ def _row_of_alarm(incident: Incident, kind: Kind) -> ResultRow | None:
     row = ResultRow(ACTIVITIES[kind], RowState.FAILING, rate.total, rate.missed, kinds=((kind, rate.missed),))
     if kind is Kind.LATE or (kind is Kind.UNREADABLE and incident.late_s):
         row = ResultRow(ACTIVITIES[kind], RowState.SLOW, latency_s=incident.late_s)
-    return replace(row, alarm=RowAlarm.OWN)
+    return replace(row, alarm=RowAlarm.OWN, is_steady=ASPECTS[kind] is Aspect.LOOK)  # it has all lookups
 
 
 def _delivery_rate(incident: Incident) -> Rate:

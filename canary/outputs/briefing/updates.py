@@ -1,56 +1,35 @@
-"""Words what has changed since the last message, with which an UPDATE begins."""
-
-from collections.abc import Iterator
+"""Words what has returned or been added since the last message, with which an UPDATE begins."""
 
 from canary.events import Incident, RowAlarm
 from canary.judge.place.place import incident_place
-from canary.outputs.briefing.briefing import briefing
 from canary.outputs.briefing.functions import nouns_text
-from canary.outputs.briefing.headline import rows_symptom
-from canary.outputs.briefing.rows import incident_leading_row, result_rows
+from canary.outputs.briefing.rows import result_rows
 from canary.outputs.briefing.wordings import names_text, sentences
-from canary.outputs.text import percent
-
-SHARE_STEP = 0.05
-"""A smaller change of the share is not mentioned."""
 
 
 def update_text(sent: Incident, incident: Incident, has_relapsed: bool) -> str:
-    """Return a line such as `The share was 22%. Now also: us-3.` `sent` is the state last reported."""
-    texts = ["It fails again." if has_relapsed else "", *_of_rows(sent, incident), *_of_place(sent, incident)]
+    """Return a line such as `It fails again. Now also: us-3.` `sent` is the state last reported."""
+    texts = ["It fails again."] if has_relapsed else []
+    if activities := _further_activities(sent, incident):
+        texts.append(f"Now also affected: {names_text(activities)}.")
+    if places := _further_places(sent, incident):
+        texts.append(f"Now also: {names_text(places)}.")
     if parts := [part for part in incident.by_function if part.function not in sent.functions]:
         texts.append(f"Now also: {nouns_text(parts)}.")
-    if (advice := briefing(incident).advice) and advice != briefing(sent).advice:
-        texts.append("The next step is new.")
     return sentences(*texts)
 
 
-def _of_rows(sent: Incident, incident: Incident) -> Iterator[str]:
-    before, now = incident_leading_row(sent), incident_leading_row(incident)
-    if before is None or now is None:
-        return
-    if (before.activity, before.state) != (now.activity, now.state):
-        yield f"The last alert was: {rows_symptom(result_rows(sent), sent.kind)}."
-        return
-    if before.tests and abs(before.share - now.share) >= SHARE_STEP:
-        yield f"The share was {percent(before.share)}."
+def _further_activities(sent: Incident, incident: Incident) -> list[str]:
     known = {row.activity for row in result_rows(sent) if row.hurts}
-    new = [row for row in result_rows(incident) if row.hurts and row.activity not in known]
-    if own := [row.activity.value for row in new if row.alarm is not RowAlarm.OTHER]:
-        yield f"Now also affected: {names_text(own)}."
-    if others := [row.activity.value for row in new if row.alarm is RowAlarm.OTHER]:
-        yield f"Another incident affects: {names_text(others)}."
+    present = [row.activity for row in result_rows(incident) if row.hurts and row.alarm is not RowAlarm.OTHER]
+    if known.isdisjoint(present):  # nothing was added to a failure that has ended
+        return []
+    return [activity.value for activity in present if activity not in known]
 
 
-def _of_place(sent: Incident, incident: Incident) -> Iterator[str]:
-    known, place = incident_place(sent), incident_place(incident)
-    before = known.nodes
-    further = [shard for shard in incident.shards if shard not in sent.shards]
-    if place.nodes and not (before or known.pattern or place.is_chat_down):
-        yield "The place is known now."
-    elif place.nodes and not set(before) <= set(place.nodes):
-        yield f"The place was {names_text(before)}."
-    elif before:
-        further += (node for node in place.nodes if node not in before)
-    if further:
-        yield f"Now also: {names_text(further)}."
+def _further_places(sent: Incident, incident: Incident) -> list[str]:
+    places = [shard for shard in incident.shards if shard not in sent.shards]
+    known, present = incident_place(sent).nodes, incident_place(incident).nodes
+    if known and set(known) <= set(present):
+        places += [node for node in present if node not in known]
+    return places

@@ -26,7 +26,6 @@ from canary.events import (
 from canary.lists import number_text
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.rows import BriefingRow
-from canary.outputs.briefing.updates import SHARE_STEP
 from canary.outputs.briefing.wordings import names_text, sentences
 from canary.outputs.log.entries import TICKS, LogBuilder, LogEntry
 from canary.outputs.log.folding import CountedLine
@@ -38,6 +37,9 @@ from canary.outputs.text import clock_text, same_line
 
 REVIEW_S = 0.25
 """Pause between two looks at the events that are held. A large outage has thousands."""
+
+SHARE_STEP = 0.05
+"""A smaller change of the share gets no line."""
 
 
 @dataclass

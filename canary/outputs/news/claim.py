@@ -7,10 +7,11 @@ place follows from the combined evidence, so it cannot be merged afterwards.
 
 from msgspec import Struct
 
-from canary.events import Activity, Incident, Kind, Phase, ResultRow, RowState
+from canary.events import Activity, Form, Incident, Kind, Pattern, Phase, ResultRow, RowState
 from canary.judge.incident.phases import phase_of
 from canary.judge.incident.scope import conditions
 from canary.judge.place.suspects import is_down
+from canary.judge.results.rows import ACTIVITIES
 from canary.outputs.briefing.briefing import findings_of
 from canary.outputs.briefing.changes import Suspects
 from canary.outputs.briefing.rows import result_rows
@@ -21,12 +22,11 @@ class Claim(Struct, frozen=True, kw_only=True):
 
     incident: Incident
     phase: Phase
-    leading: tuple[Activity, RowState, bool] | None
-    """The row in the headline, and whether its messages arrive late. None if it has no figures."""
+    leading: Activity | None
+    """That of the row in the headline. None if it has no figures."""
     counted: ResultRow
     """The tests of the share in the headline."""
-    in_rows: frozenset[Kind]
-    """The kinds that its failing rows show, with or without an alarm."""
+    rows: tuple[ResultRow, ...]
     nodes: frozenset[str]
     suspects: Suspects
     is_down: bool
@@ -45,7 +45,20 @@ class Claim(Struct, frozen=True, kw_only=True):
 
     @property
     def shown_kinds(self) -> set[Kind]:
-        return self.alarmed_kinds | self.in_rows
+        """With the kinds that its failing rows show without an alarm."""
+        in_rows = {row.kind for row in self.rows if row.kind and row.state is RowState.FAILING}
+        return self.alarmed_kinds | in_rows
+
+    @property
+    def alarmed_activities(self) -> set[Activity]:
+        activities = {ACTIVITIES[kind] for kind in self.alarmed_kinds}
+        if self.incident.pattern == Pattern(Form.NEW_REFUSED):
+            activities.add(Activity.CONNECT)
+        return activities
+
+    @property
+    def shown_activities(self) -> set[Activity]:
+        return self.alarmed_activities | {ACTIVITIES[kind] for kind in self.shown_kinds}
 
     @property
     def accounts(self) -> set[str]:
@@ -63,10 +76,6 @@ class Claim(Struct, frozen=True, kw_only=True):
         return bool(self.nodes or self.incident.pattern or self.is_down)
 
     @property
-    def is_unobserved(self) -> bool:
-        return bool(self.incident.unobserved or self.incident.unreached_nodes)
-
-    @property
     def last_failure_wall(self) -> float:
         return self.incident.last_failure_wall or 0.0
 
@@ -74,13 +83,12 @@ class Claim(Struct, frozen=True, kw_only=True):
 def claim_of(incident: Incident) -> Claim:
     findings = findings_of(incident)
     row = findings.row if incident.measured else None
-    rows = result_rows(incident) if row else ()
     return Claim(
         incident=incident,
         phase=phase_of(incident),
-        leading=(row.activity, row.state, row.kind is Kind.LATE) if row else None,
+        leading=row.activity if row else None,
         counted=_counted(incident, row),
-        in_rows=frozenset(one.kind for one in rows if one.kind and one.state is RowState.FAILING),
+        rows=result_rows(incident) if row else (),
         nodes=frozenset(findings.place.nodes),
         suspects=findings.suspects,
         is_down=is_down(incident),

@@ -1,22 +1,20 @@
 """Compares a claim with the one that was last sent to its reader.
 
 It is not compared with the state just before. So a slow growth is reported too, and a change that is reverted
-before its time is never sent. Only what has changed for users is news, so the next step is not compared.
+before its time is never sent. A failure is news if it is worse or elsewhere. Other words, another leading
+row, a smaller share and another next step are not.
 """
 
 from collections.abc import Callable, Set
 from enum import Enum
 from typing import NamedTuple
 
-from canary.events import Episode, Form, Kind, Outage, Pattern, Phase, ResultRow
-from canary.judge.results.leading import TESTS_MIN
+from canary.events import Episode, Form, Outage, Pattern, Phase
+from canary.judge.results.leading import GROWN_FACTOR, TESTS_MIN
 from canary.outputs.news.claim import Claim
 
-GROWN_FACTOR, GROWN_SHARE = 1.2, 0.1
-"""A share of failures has grown much if it has grown by this factor, and by at least this share of all."""
-
-OTHER_SHARE = 0.25
-"""A message is out of date if the share that fails now differs from its share by this much."""
+GROWN_SHARE = 0.1
+"""A share of failures has grown much if it has grown by `GROWN_FACTOR`, and by at least this share of all."""
 
 UNRECOVERED = frozenset({Phase.FAILING, Phase.PAUSED})
 
@@ -31,8 +29,8 @@ class News(Enum):
     WIDER = "wider"
     WORSE = "worse"
     """It ends an acknowledgement, and gets a line in the log."""
-    NEW = "new"
     CHANGED = "changed"
+    """It is sent only if it lasts, because a repair causes such differences too."""
     OTHER_FAILURE = "another failure"
     """It ends an acknowledgement."""
 
@@ -63,16 +61,6 @@ DIFFERENCES = (
         lambda sent, now: now.is_down and not sent.has_no_session,
     ),
     Difference(
-        "new connections turn out to fail too",
-        {News.GRAVE},
-        lambda sent, now: (
-            now.incident.pattern == Pattern(Form.NEW_REFUSED) != sent.incident.pattern
-            and now.alarmed_kinds == sent.alarmed_kinds
-            and sent.in_rows.isdisjoint({Kind.UNCONNECTABLE, Kind.DETACHED})
-        ),
-        {Phase.FAILING},
-    ),
-    Difference(
         "the kind is much graver",
         {News.GRAVE, News.WORSE},
         lambda sent, now: now.incident.severity > sent.incident.severity,
@@ -95,31 +83,19 @@ DIFFERENCES = (
     Difference(
         f"the share has grown {GROWN_FACTOR} times, by {100 * GROWN_SHARE:.0f} points, and beyond chance",
         {News.WORSE},
-        lambda sent, now: _has_grown(sent.counted, now.counted),
+        lambda sent, now: _has_grown(sent, now),
         {Phase.FAILING},
     ),
     Difference(
-        "a new kind leads",
-        {News.NEW},
-        lambda sent, now: now.incident.kind not in sent.shown_kinds,
-        {Phase.FAILING},
-    ),
-    Difference(
-        "another row leads, or missing messages turn out to be late",
+        "tests fail, and the last message was sent during a pause",
         {News.CHANGED},
-        lambda sent, now: bool(sent.leading and now.leading) and now.leading != sent.leading,
+        lambda sent, now: sent.phase is Phase.PAUSED,
         {Phase.FAILING},
     ),
     Difference(
-        f"the share differs by {100 * OTHER_SHARE:.0f} points",
+        "a further activity fails: connect, send, receive or history",
         {News.CHANGED},
-        lambda sent, now: _is_far_from(sent.counted, now.counted),
-        {Phase.FAILING},
-    ),
-    Difference(
-        "a kind of failure has begun or ended",
-        {News.CHANGED},
-        lambda sent, now: bool(now.alarmed_kinds - sent.shown_kinds or sent.alarmed_kinds - now.shown_kinds),
+        lambda sent, now: not now.alarmed_activities <= sent.shown_activities,
         {Phase.FAILING},
     ),
     Difference(
@@ -136,12 +112,6 @@ DIFFERENCES = (
             or bool(now.accounts and sent.accounts - now.accounts)
         ),
         {Phase.FAILING},
-    ),
-    Difference(
-        "the failing node or session can no longer be tested",
-        {News.CHANGED},
-        lambda sent, now: now.is_unobserved and not sent.is_unobserved,
-        {Phase.PAUSED},
     ),
     Difference(
         "something pages at another place, for other accounts or in another way",
@@ -168,17 +138,15 @@ def _place(claim: Claim) -> tuple[object, ...]:
     return pattern or claim.places, claim.is_down, bool(claim.incident.network_cause), claim.suspects.running
 
 
-def _has_grown(sent: ResultRow, now: ResultRow) -> bool:
-    if not sent.tests or now.tests < TESTS_MIN:
+def _has_grown(sent: Claim, claim: Claim) -> bool:
+    """Compare the share in the headline with what the same row had. Another row may have led then."""
+    now = claim.counted
+    same_rows = (row for row in (sent.counted, *sent.rows) if row.activity is now.activity and row.hurts)
+    before = next(same_rows, None)
+    if before is None or not before.tests or now.tests < TESTS_MIN:
         return False
     by_chance = 2 * now.standard_error(now.share)
-    return now.share >= max(GROWN_FACTOR * sent.share, sent.share + max(GROWN_SHARE, by_chance))
-
-
-def _is_far_from(sent: ResultRow, now: ResultRow) -> bool:
-    # At a share of zero, the recovery will be the news.
-    is_known = sent.tests > 0 and now.tests >= TESTS_MIN and now.affected > 0
-    return is_known and abs(now.share - sent.share) >= OTHER_SHARE
+    return now.share >= max(GROWN_FACTOR * before.share, before.share + max(GROWN_SHARE, by_chance))
 
 
 def _covers(sent: Claim, part: Claim) -> bool:

@@ -14,9 +14,6 @@ STEADY_S = 15.0
 GATHER_S = 10.0
 """Shards that begin to fail within this time after a message share one update."""
 
-RESTART_S = 70.0
-"""A repair often restarts the failing node. That it cannot be tested is news only after this time."""
-
 FRESH_S = 30.0
 """A page that was delayed for longer is not sent while the failure has stopped. A relapse pages."""
 
@@ -217,24 +214,8 @@ RULES = (
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
-        f"the pause is over, and a test has failed in the last {STEADY_S:.0f} s",
-        lambda now: now.is_pause_over and now.failed_ago_s <= STEADY_S,
-        News.NEW,
-    ),
-    MessageRule(
-        Message.UPDATE,
-        {Topic.FAILURE},
-        {Phase.FAILING},
         f"tests have shown that for {STEADY_S:.0f} s, and the pause is over",
         lambda now: now.is_pause_over and now.changed_for_s >= STEADY_S,
-        News.CHANGED,
-    ),
-    MessageRule(
-        Message.UPDATE,
-        {Topic.FAILURE},
-        {Phase.PAUSED},
-        f"no test has failed for {RESTART_S:.0f} s, and the pause is over",
-        lambda now: now.is_pause_over and now.wall >= now.subject.seen_wall + RESTART_S,
         News.CHANGED,
     ),
     # The journal may be a restored one, which lacks that a run in between has closed the alert.

@@ -169,12 +169,6 @@ class Situation:
         return claim is not None and claim.last_failure_wall > self.last.stopped_wall + LATER_S
 
     @property
-    def failed_ago_s(self) -> float:
-        """The time since the last failed test of the rows. It is 0 if no row leads."""
-        claim = self.subject.claim
-        return self.wall - claim.last_failure_wall if claim and claim.leading else 0.0
-
-    @property
     def awaits_tests(self) -> bool:
         """True while a relapse lacks the place or the share that the last message had."""
         sent, claim = self.last.claim, self.subject.claim

@@ -14,7 +14,7 @@ from canary.events import Attempted, Availability, Closed, Probed, round_of, tra
 from canary.journal.sums import LatencyQuantiles
 from canary.judge.failures import failures
 from canary.outputs.availability import availability_text
-from canary.outputs.report.steps import STEP_WIDTHS_S, ChartStep
+from canary.outputs.report.steps import STEP_WIDTHS_S, ChartStep, failed_shares
 from canary.outputs.report.timeline import Segment, TimelineLane, TimeSpan
 from canary.outputs.text import DAY_S, moment_text, time_text
 from canary.outputs.traces.spans import WORST_FIRST
@@ -212,13 +212,20 @@ def verdict_chart(
     return VerdictChart(blocks, totals, most)
 
 
-def availability_chart(steps: Sequence[ChartStep], step_s: float, scale: Scale) -> VerdictChart:
-    """Return a stacked chart with the shares of the due deliveries that arrived in time, failed, and were not watched."""
-    blocks = []
+def availability_chart(
+    steps: Sequence[ChartStep], step_s: float, scale: Scale, incident: TimeSpan | None = None
+) -> VerdictChart:
+    """Return a stacked chart with the shares of the due deliveries that arrived in time, failed, and were not watched.
+
+    During an `incident`, the columns have the `failed_shares`. Their titles have their own counts.
+    """
+    blocks, shares = [], failed_shares(steps, incident) if incident else {}
     for step in steps:
         found, below = step.deliveries, 0.0
         bar = Bar.between(scale, step.begin_wall, step.begin_wall + step_s)
         title = f"{time_text(step.begin_wall, scale.span.lasted_s)} {availability_text(found)}"
+        if (share := shares.get(step.begin_wall)) is not None:
+            found = Availability((1 - share) * found.due, share * found.due, unwatched=found.unwatched)
         for name, count in _ways(found).items():
             height = 100 * count / (found.due + found.unwatched)
             below += height

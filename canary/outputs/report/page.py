@@ -72,7 +72,9 @@ def render_page(report: Report, service_levels: str = "") -> str:
             if lanes
         ],
         builds=build_looks(report.nodes),
-        availability=availability_chart(report.steps, report.step_s, axis.scale),
+        availability=availability_chart(
+            report.steps, report.step_s, axis.scale, report.counted if incident else None
+        ),
         verdicts=verdict_chart(report.steps, report.step_s, axis.scale),
         latencies=list(latency_charts(report.steps, report.step_s, report.silences, axis.scale)),
         matrices=[

@@ -8,7 +8,7 @@ from math import ceil
 
 from msgspec import Struct
 
-from canary.events import Availability, Verdict
+from canary.events import Availability, Rate, Verdict
 from canary.journal.sums import (
     MINUTE,
     SILENCE_S,
@@ -20,6 +20,7 @@ from canary.journal.sums import (
     watched_s,
 )
 from canary.judge.availability import DeliveryPlan
+from canary.judge.results.stretches import Sample, stretches
 from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.report.timeline import TimeSpan
 
@@ -138,6 +139,20 @@ def without_unsettled(steps: Sequence[ChartStep], since_wall: float) -> Sequence
     while end and steps[end - 1].begin_wall >= since_wall and not has_failure[end - 1]:
         end -= 1
     return steps[:end]
+
+
+def failed_shares(steps: Sequence[ChartStep], incident: TimeSpan) -> dict[float, float]:
+    """Return the share that has failed for the steps of an incident, by their begins.
+
+    It is that of the step's whole stretch. One step has so few heartbeats that a steady loss would flap.
+    """
+    inside = [step for step in steps if step.deliveries.due >= 1 and incident.holds(step.begin_wall)]
+    rates = [Rate(round(step.deliveries.failed), round(step.deliveries.due)) for step in inside]
+    shares = dict[float, float]()
+    for stretch in stretches([Sample(rate, rate.missed) for rate in rates]):
+        whole = sum((step.deliveries for step in inside[stretch]), Availability())
+        shares |= dict.fromkeys((step.begin_wall for step in inside[stretch]), whole.failed / whole.due)
+    return shares
 
 
 def result_delay_s(plan: DeliveryPlan | None) -> float:

@@ -33,6 +33,7 @@ from canary.events import (
 from canary.judge.incident.history import TrialHistory
 from canary.judge.incident.measuring.heartbeats import Measuring
 from canary.judge.incident.measuring.meter import Meter
+from canary.judge.incident.measuring.rounds import ROUNDS_KEPT
 from canary.judge.incident.plain import blank_failure
 from canary.judge.timeline import Timeline
 
@@ -132,6 +133,34 @@ def test_now_is_the_last_stretch_the_worst_is_the_highest_and_the_mean_is_over_a
     failure = rig.play(10, lambda *_: None)
     assert failure.worst.share == rig.row(when="worst").share == 1
     assert failure.deliveries == Rate(30 * 2 + 10 * 9, 40 * 9)
+
+
+def test_a_random_loss_has_the_share_of_all_its_tests_at_worst_and_on_average():
+    rig, random = Rig(), Random(2)
+    rig.play(60, lambda *_: Verdict.UNDELIVERED if random.random() < 0.2 else None)
+    rig.failure = replace(rig.failure, has_paused=True)
+    failure, row = rig.play(6, lambda *_: None), rig.row(when="worst")
+    assert failure.worst == failure.deliveries == Rate(row.failed, row.tests)
+    assert (row.is_steady, row.tests > 55 * 9) == (True, True)
+
+
+@pytest.mark.slow
+def test_an_early_peak_outlasts_the_rounds_that_are_kept():
+    rig = Rig()
+    rig.play(10, lambda *_: Verdict.UNDELIVERED)
+    failure, row = rig.play(ROUNDS_KEPT + 30, local_fan_out), rig.row(when="worst")
+    assert (failure.worst, row.share, row.is_steady) == (Rate(90, 90), 1, False)
+
+
+def test_a_later_run_adds_its_tests_to_the_stretch_of_the_earlier_ones():
+    first, second = Rig(), Rig()
+    carried = first.play(20, local_fan_out)
+    timing = Heartbeats(1, 5, 3), Detection(), Measuring()
+    second.meter, second.failure = Meter(second.history, second.timeline, *timing, [carried]), carried
+    second.now = 300
+    second.play(20, local_fan_out)
+    before, row = first.row(when="worst"), second.row(when="worst")
+    assert (row.share, row.tests > 1.9 * before.tests) == (2 / 9, True)
 
 
 def test_a_message_that_comes_after_its_deadline_is_late_and_no_longer_missing():

@@ -256,7 +256,7 @@ def test_lookups_after_a_repair_do_not_lower_the_share_of_lost_messages(seed):
     played = night({3: [Build(unstored=1.0)] * 3, 43: [GOOD] * 3}, until=110, seed=seed)
     over = state(played, 110)
     assert over.has_stopped
-    assert failure_clause(over, 0.0).startswith("up to 100% of messages were accepted and then lost")
+    assert failure_clause(over, 0.0).startswith("100% of messages were accepted and then lost")
 
 
 @pytest.mark.parametrize(

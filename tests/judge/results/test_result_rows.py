@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
 from canary.judge.incident.measuring.window import recent_window
-from canary.judge.results.leading import Stretch, leading_row, row_of_alarm, worst_rows
+from canary.judge.results.leading import leading_row, row_of_alarm, worst_rows
 from canary.judge.results.result import Result
 from canary.judge.results.rows import ACTIVITIES, Alarms, row_of, summed
 
@@ -34,10 +34,11 @@ def failing(kind: Kind, failed: int, tests: int, alarm=RowAlarm.NONE) -> ResultR
     return ResultRow(ACTIVITIES[kind], RowState.FAILING, tests, failed, kinds=((kind, failed),), alarm=alarm)
 
 
-def worst_of(recent, before, changed_wall=-60.0):
-    return worst_rows(recent, before, Stretch(changed_wall, 1.0))
+def worst_of(recent, before):
+    return tuple(replace(row, is_steady=False) for row in worst_rows(recent, before))
 
 
+WORKING = ResultRow(Activity.RECEIVE, RowState.OK, 18)
 SLOW = ResultRow(Activity.RECEIVE, RowState.SLOW, 54, slow=30, alarm=RowAlarm.OWN)
 
 
@@ -137,7 +138,7 @@ def test_a_few_slow_tests_do_not_replace_the_row_of_an_open_alarm_for_a_loss():
 
 def test_deliveries_after_a_repair_do_not_stand_beside_sends_that_all_failed():
     worst = failing(Kind.REJECTED, 42, 42, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.UNTESTED)
-    repaired = failing(Kind.REJECTED, 39, 45, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.OK, 18)
+    repaired = failing(Kind.REJECTED, 39, 45, RowAlarm.OWN), replace(WORKING, from_wall=9.0)
     assert worst_of(repaired, worst) == worst
 
 
@@ -150,9 +151,11 @@ def test_a_few_reordered_messages_do_not_hide_a_slowdown():
     assert worst_of([failing(Kind.REORDERED, 6, 54, RowAlarm.OWN)], [row]) == (row,)
 
 
-def test_the_first_tests_of_a_relapse_are_not_the_worst_time():
-    worst = failing(Kind.REJECTED, 3, 24, RowAlarm.OWN)
-    assert worst_of([failing(Kind.REJECTED, 1, 3, RowAlarm.OWN)], [worst]) == (worst,)
+def test_tests_that_work_in_a_later_run_are_not_those_of_the_worst_time():
+    untested = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
+    frozen = replace(failing(Kind.DETACHED, 3, 3, RowAlarm.OWN), until_wall=30.0)
+    assert worst_of([frozen, replace(WORKING, from_wall=300.0)], [frozen, untested]) == (frozen, untested)
+    assert worst_of([frozen, WORKING], [frozen, untested]) == (frozen, WORKING)
 
 
 def test_the_first_few_connections_do_not_remain_the_worst_time():
@@ -160,12 +163,13 @@ def test_the_first_few_connections_do_not_remain_the_worst_time():
     assert worst_of([later], [first]) == worst_of([first], [later]) == (later,)
 
 
-@pytest.mark.parametrize("counts", [[(12, 18), (40, 180)], [(4, 4), (8, 10)]])
-def test_a_short_peak_that_chance_does_not_explain_is_the_worst_time(counts):
-    peak, lasting = (failing(Kind.REJECTED, *one, RowAlarm.OWN) for one in counts)
-    assert worst_of([lasting], [peak]) == (peak,)
+@pytest.mark.parametrize(("failed", "is_steady"), [(1, True), (3, False)])
+def test_lost_sessions_are_steady_unless_their_share_has_changed(failed, is_steady):
+    worst = worst_rows([failing(Kind.DETACHED, 1, 3, RowAlarm.OWN)], [])
+    [row] = worst_rows([failing(Kind.DETACHED, failed, 3, RowAlarm.OWN)], worst)
+    assert (row.failed, row.is_steady) == (failed, is_steady)
 
 
-def test_a_longer_stretch_does_not_explain_the_peak_of_an_earlier_one_by_chance():
-    peak, later = (failing(Kind.UNDELIVERED, *one, RowAlarm.OWN) for one in [(12, 18), (40, 90)])
-    assert worst_of([later], [peak], changed_wall=1.0) == (peak,)
+def test_a_peak_of_failed_connections_that_chance_does_not_explain_stays_the_worst_time():
+    peak, whole = (failing(Kind.UNCONNECTABLE, *counts, RowAlarm.OWN) for counts in [(17, 17), (31, 67)])
+    assert worst_of([whole], [peak]) == (peak,)

@@ -250,9 +250,9 @@ def test_the_command_for_a_trace_names_the_journal_as_a_shell_reads_it():
 
 def test_a_later_message_begins_with_its_news_and_an_end_repeats_nothing():
     here = replace(HERE, trace_view="")
-    update = told(origin=here).as_later_message("The share was 22%.")
-    assert update.lines == ["The share was 22%.", *told(origin=here).lines]
-    assert update.description.startswith("The share was 22%. receive: ")
+    update = told(origin=here).as_later_message("It fails again.")
+    assert update.lines == ["It fails again.", *told(origin=here).lines]
+    assert update.description.startswith("It fails again. receive: ")
     assert told(Change.RESOLVED, origin=here).as_later_message("").lines == ["Resolved at 22:16:00 UTC."]
 
 

@@ -47,7 +47,7 @@ TOKEN = "a-token-that-nobody-may-see"
 ORIGIN = NotificationOrigin("demo", "us-east")
 OPENED, RESOLVED = incident_changed(), incident_changed(Change.RESOLVED, at=160.0)
 OTHER = replace(OPENED, incident=incident(name="i2"))
-WIDENED = replace(incident_changed(Change.UPDATED), incident=replace(incident(), also=(Kind.LATE,)))
+WIDENED = replace(incident_changed(Change.UPDATED), incident=replace(incident(), also=(Kind.REJECTED,)))
 REFRESHING = changed(QUICK, refresh_s=0.1)
 HURRIED = changed(QUICK, drain_s=0.3)
 

@@ -84,7 +84,7 @@ EXAMPLES = {
         (at(3, RECOVERED, replace(FAILING, last_failure_wall=3.0)), "failed again"),
         (at(1, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
         (at(1, PAGED, replace(FAILING, outages=(Outage("us-east", (), 0, True),))), "now down"),
-        (at(1, PAGED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "new connections"),
+        (at(55, OUTDATED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "further activity"),
         (at(45, PAGED, GROWN), "has grown"),
         (
             changed(at(909, PAGED, FAILING, seen_wall=905.0, run_wall=900.0), address=Address(reopens=True)),
@@ -93,11 +93,9 @@ EXAMPLES = {
         (at(10, PAGED, WIDER), "further shard"),
         (at(45, PAGED, replace(FAILING, function="edit")), "further function"),
         (at(45, PAGED, replace(FAILING, outages=(Outage("us-east", ("n1",), 3, False),))), "more nodes"),
-        (at(45, PAGED, replace(FAILING, kind=Kind.REJECTED)), "new kind"),
+        (at(55, OUTDATED, replace(FAILING, also=(Kind.REJECTED,))), "further activity"),
         (at(55, OUTDATED, MOVED), "the place"),
-        (at(55, OUTDATED, replace(FAILING, current=Rate(1, 10))), "share differs"),
-        (at(55, OUTDATED, replace(FAILING, also=(Kind.LATE,))), "has begun or ended"),
-        (at(100, OUTDATED, UNREACHED, seen_wall=30.0), "no longer be tested"),
+        (at(55, replace(OUTDATED, claim=claim_of(PAUSED)), FAILING), "during a pause"),
     ],
     Message.RECOVERING: [
         (at(1, PAGED, RECOVERING), "has stopped"),
@@ -126,7 +124,10 @@ EXAMPLES = {
         (at(89, replace(PAGED, in_a_row=7), RECOVERING), "in a row"),
         (at(9, PAGED, WIDER), "no news"),
         (at(89, replace(PAGED, in_a_row=7), WIDER), "no news"),
-        (at(99, OUTDATED, UNREACHED, seen_wall=30.0), "no news"),
+        (at(999, OUTDATED, UNREACHED, seen_wall=30.0), "no news"),
+        (at(55, OUTDATED, replace(FAILING, current=Rate(1, 10))), "no news"),
+        (at(55, OUTDATED, replace(FAILING, also=(Kind.LATE,))), "no news"),
+        (at(55, OUTDATED, replace(FAILING, kind=Kind.CORRUPTED)), "no news"),
         (at(45, PAGED, replace(FAILING, current=Rate(7, 10))), "no news"),
         (at(44, PAGED, GROWN), "no news"),
         (at(54, OUTDATED, MOVED), "no news"),
@@ -163,7 +164,7 @@ def disconnected(clients: int, **fields) -> Incident:
 @pytest.mark.parametrize(("failed_wall", "message"), [(40.0, Message.NOTHING), (55.0, Message.UPDATE)])
 def test_an_alarm_that_comes_after_the_repair_is_not_sent(failed_wall, message):
     refusing = with_row(Kind.UNCONNECTABLE, 7, 21, last_failure_wall=failed_wall)
-    assert message_due(at(60, PAGED, refusing)).message is message
+    assert message_due(at(60, OUTDATED, refusing)).message is message
 
 
 @pytest.mark.parametrize(
@@ -201,10 +202,20 @@ def test_another_next_step_alone_is_no_news():
     assert news_between(claim_of(anywhere), claim_of(remote)) == {}
 
 
-def test_it_is_news_that_missing_messages_arrive_late():
+def test_it_is_no_news_that_missing_messages_arrive_late():
     missing = with_row(Kind.UNDELIVERED, 9, 27)
     late = replace(with_row(Kind.LATE, 9, 27), kind=Kind.UNDELIVERED)
-    assert news_between(claim_of(missing), claim_of(late)).keys() == {News.CHANGED}
+    assert news_between(claim_of(missing), claim_of(late)) == {}
+
+
+@pytest.mark.parametrize(("refused", "news"), [(33, set()), (60, {News.WORSE})])
+def test_another_leading_row_is_news_only_if_it_has_grown(refused, news):
+    def both(missing: int, refused: int) -> Incident:
+        rows = [with_row(Kind.REJECTED, refused, 100), with_row(Kind.UNDELIVERED, missing, 100)]
+        recent = tuple(record.measured[0].recent[0] for record in rows)
+        return replace(FAILING, also=(Kind.REJECTED,), measured=(ShardResults("us-east", recent, recent),))
+
+    assert news_between(claim_of(both(35, 30)), claim_of(both(20, refused))).keys() == news
 
 
 def test_the_comparisons_of_released_versions_still_work():

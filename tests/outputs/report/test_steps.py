@@ -9,6 +9,7 @@ from canary.outputs.report.steps import (
     ChartStep,
     StepCounts,
     WatchedTime,
+    failed_shares,
     silences,
     step_width,
     whole_periods,
@@ -107,3 +108,13 @@ def test_the_newest_steps_are_left_out_until_they_have_the_failure(verdicts, kep
         for wall, verdict in enumerate(verdicts.split())
     ]
     assert without_unsettled(steps, since_wall=1) == steps[:kept]
+
+
+def test_a_steady_loss_is_drawn_as_steady_and_its_growth_as_a_step():
+    failed = [*[9, 0, 0] * 10, *[30] * 10, 0]
+    steps = [
+        ChartStep(float(second), {}, None, None, Availability(30 - count, count))
+        for second, count in enumerate(failed)
+    ]
+    shares = failed_shares(steps, TimeSpan(0.0, 40.0))
+    assert list(shares.values()) == [0.1] * 30 + [1.0] * 10

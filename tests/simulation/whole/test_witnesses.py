@@ -188,8 +188,7 @@ def test_new_sessions_prove_nothing_if_the_balancer_gives_all_the_same_node():
         assert (end.closes, end.data["unobserved"]) == (True, "moved")
         assert 600 < end.at - run.healed_at < 750
         assert f"no longer reach {end.incident.unreached_nodes[0]}" in end.data["summary"]
-        *_, update, _ = (one.body for one in run.site.internet.alerts if one.destination == "pager")
-        assert "no longer observed" in update["payload"]["summary"]
+        assert [one.text for one in told if not one.closes and "may still go on" in one.text] == []
 
 
 def deploy(run: Run, build: Build) -> None:

@@ -1,11 +1,12 @@
 """Computes every share of an incident from the record of tests (`history.py`) and the timeline.
 
-The time of an incident falls into *stretches*, between the changes that the diagnosis has found. *Now* is the
-latest whole rounds of the last stretch, the *worst* is the highest value of now, and the *mean* is over all.
+*Now* is the latest whole rounds since the diagnosis has last found a change. The *worst* is the share of all
+tests of the worst *stretch*, a time in which the share has changed only by chance. The *mean* is over all.
 
 meter.py       `Meter`, which sets the rows and the shares of a failure at each evaluation
 reading.py     one shard at one moment
 window.py      which tests count as now
+rounds.py      the counts since the onset, and their worst stretch
 weights.py     which of them count if some nodes have more clients than others
 heartbeats.py  the tests of the rows send and receive: what went over the wire
 calls.py       the tests of the rows connect and history

@@ -1,6 +1,6 @@
 """Sets the rows and the shares of a failure."""
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence
 from functools import partial
 from math import inf
@@ -19,20 +19,22 @@ from canary.events import (
     Live,
     Rate,
     ResultRow,
-    RowAlarm,
     RowState,
     ShardResults,
 )
 from canary.judge.incident.history import TrialHistory
-from canary.judge.incident.measuring.deliveries import SUMS_KEPT, due_deliveries, probe_results
+from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
 from canary.judge.incident.measuring.heartbeats import PROBE_ROUND_S, HeartbeatTests, Measuring
-from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
+from canary.judge.incident.measuring.reading import Due, Reading
+from canary.judge.incident.measuring.rounds import Rounds, Tally
 from canary.judge.incident.measuring.window import LATE_MARGIN, ROUNDING_S
-from canary.judge.results.leading import is_chance_peak
 from canary.judge.results.rows import Alarms, alarmed_kinds
 from canary.judge.timeline import Timeline
 
 FAULTY_BUILDS_KEPT = 20
+
+RECORDS_KEPT = 120
+"""One for each evaluation. A failure with another cause is found and taken back sooner."""
 
 
 class Meter:
@@ -49,9 +51,9 @@ class Meter:
     ) -> None:
         self._history, self._timeline, self._heartbeats = history, timeline, heartbeats
         self._tolerated_s, self._measuring = detection.tolerated_latency_s, measuring
-        self._carried_mean = {one.id: one.deliveries for one in carried}
-        self._carried_worst = {one.id: one.worst for one in carried}
-        self._due = defaultdict[IncidentId, dict[str, Due]](lambda: defaultdict(Due))
+        self._carried = {failure.id: failure for failure in carried}
+        self._due = defaultdict[IncidentId, dict[str, Due]](dict)
+        self._rounds = defaultdict[IncidentId, dict[tuple[str, Activity], Rounds]](dict)
         self._earlier: dict[IncidentId, deque[FailureRecord]] = {}
         self._faulty_builds = defaultdict[str, deque[str]](lambda: deque(maxlen=FAULTY_BUILDS_KEPT))
 
@@ -59,31 +61,50 @@ class Meter:
         self, failure: FailureRecord, others: Sequence[FailureRecord], changed_at: float, now: float
     ) -> FailureRecord:
         """Return `failure` with its rows and shares. `changed_at` is the begin of its last stretch."""
-        self._earlier.setdefault(failure.id, deque(maxlen=SUMS_KEPT)).append(failure)
+        self._earlier.setdefault(failure.id, deque(maxlen=RECORDS_KEPT)).append(failure)
         is_of_probes, due = self._measuring.is_of_probes, self._due[failure.id]
         for shard in failure.shards:
             reading = self._reading(failure, others, shard, changed_at, now)
             read = partial(probe_results if is_of_probes else due_deliveries, reading.tests, failure)
+            if shard not in due:
+                due[shard] = Due(Rounds(self._carried_worst(failure, shard)))
             reading.count_due(due[shard], read)
-        shards = [due[shard] for shard in failure.shards]
-        carried_worst = self._carried_worst.get(failure.id, Rate(0, 0))
-        current, worst = _rate(one.now for one in shards), _rate(one.worst for one in shards)
-        mean = Rate.sum_of(
-            [self._carried_mean.get(failure.id, Rate(0, 0)), *(one.mean.rate for one in shards)]
-        )
+        current = Rate.sum_of(Rate(due[shard].now.failed, due[shard].now.tests) for shard in failure.shards)
+        if failure.has_stopped or not current.missed:
+            current = Rate(0, 0)
+        worst, mean = self._worst_and_mean(failure)
         if current.missed and not mean.missed:  # no round is complete yet
             mean = current
-        if is_chance_peak(_row(worst), _row(carried_worst)):  # the first rounds of a run have few tests
-            worst = carried_worst
         measured = () if is_of_probes else self.rows(failure, others, changed_at, now)
         return replace(
             failure,
             measured=measured,
-            current=current if current.missed and not failure.has_stopped else Rate(0, 0),
-            worst=max(worst, carried_worst, mean, key=lambda rate: rate.share),
+            current=current,
+            worst=max(worst, mean, current, key=lambda rate: rate.share),
             deliveries=mean,
             late_s=self._late_result_s(failure, now) if is_of_probes else _slow_read_s(failure, measured),
         )
+
+    def _carried_worst(self, failure: FailureRecord, shard: str) -> Tally | None:
+        """Return one shard's part of `worst` from the earlier runs."""
+        carried = self._carried.get(failure.id)
+        if carried is None or shard not in carried.shards:
+            return None
+        failed, tests = (
+            count // len(carried.shards) for count in (carried.worst.missed, carried.worst.total)
+        )
+        return Tally(-inf, -inf, tests, Counter({carried.kind: failed}))
+
+    def _worst_and_mean(self, failure: FailureRecord) -> tuple[Rate, Rate]:
+        carried = self._carried.get(failure.id)
+        worst_rates, means = list[Rate](), [carried.deliveries] if carried else []
+        for shard in failure.shards:
+            rounds = self._due[failure.id][shard].rounds
+            worst = rounds.worst(set(Kind))
+            worst_rates.append(worst.tally.rate(set(Kind)) if worst else rounds.mean)
+            # A steady failure has one share.
+            means.append(worst_rates[-1] if worst and worst.is_whole and not carried else rounds.mean)
+        return Rate.sum_of(worst_rates), Rate.sum_of(means)
 
     def _late_result_s(self, failure: FailureRecord, now: float) -> float | None:
         """Return the usual time of late results. None if most are missing, and too old to still arrive."""
@@ -112,9 +133,28 @@ class Meter:
                 has_history = shard in self._measuring.shards_with_history
                 results[shard] = replace(reading.results(before, has_history), faulty_builds=builds)
             if shard in results:
-                worst = tuple(map(reading.with_late_arrivals, results[shard].worst))
-                results[shard] = replace(results[shard], worst=worst)
+                results[shard] = self._with_worst_stretches(failure, results[shard], reading)
         return tuple(results[shard] for shard in failure.shards if shard in results)
+
+    def _with_worst_stretches(
+        self, failure: FailureRecord, results: ShardResults, reading: Reading
+    ) -> ShardResults:
+        worst, counts = {row.activity: row for row in results.worst}, self._rounds[failure.id]
+        for row in results.recent:
+            if row.activity not in (Activity.SEND, Activity.RECEIVE):
+                continue
+            key = results.shard, row.activity
+            if key not in counts:
+                counts[key] = reading.rounds_of(self._carried_row(failure, *key))
+            reading.count_row(counts[key], row)
+            if row.activity in worst:
+                worst[row.activity] = reading.with_worst_stretch(worst[row.activity], counts[key])
+        return replace(results, worst=tuple(worst.values()))
+
+    def _carried_row(self, failure: FailureRecord, shard: str, activity: Activity) -> ResultRow | None:
+        measured = self._carried[failure.id].measured if failure.id in self._carried else ()
+        rows = (row for results in measured if results.shard == shard for row in results.worst)
+        return next((row for row in rows if row.activity is activity), None)
 
     def with_retested_nodes(self, resolved: FailureRecord) -> FailureRecord:
         ended_at = (resolved.ended_wall or 0.0) - self._timeline.wall_offset_s
@@ -126,18 +166,16 @@ class Meter:
 
     def take_back(self, failure: FailureRecord, from_wall: float) -> FailureRecord:
         """Return `failure` with its rows from before this time, at which a fault with another cause began."""
-        for due in self._due[failure.id].values():
-            due.worst = NO_ROW
         for earlier in reversed(self._earlier[failure.id]):
             if earlier.measured and earlier.counted_wall <= from_wall:
-                self._carried_worst[failure.id] = earlier.worst
                 return replace(failure, measured=earlier.measured)
         return failure
 
     def drop(self, failure: IncidentId) -> None:
         self._due.pop(failure, None)
         self._earlier.pop(failure, None)
-        self._carried_worst.pop(failure, None)
+        self._rounds.pop(failure, None)
+        self._carried.pop(failure, None)
 
     def _tests(self, shard: str) -> HeartbeatTests:
         timing = self._heartbeats.of(shard)
@@ -152,7 +190,8 @@ class Meter:
         now: float,
     ) -> Reading:
         beside = [one for one in others if shard in one.shards]
-        alarms = Alarms(_alarms_of(failure), set[Kind]().union(*map(_alarms_of, beside)))
+        present = (other for other in beside if not other.has_stopped)
+        alarms = Alarms(_alarms_of(failure), set[Kind]().union(*map(_alarms_of, present)))
         # The last failed tests of another incident would otherwise seem to belong to this one.
         stopped_wall = max((one.last_failure_wall or -inf for one in beside if one.has_stopped), default=-inf)
         changed_at = max(changed_at, stopped_wall - self._timeline.wall_offset_s + 2 * ROUNDING_S)
@@ -165,13 +204,4 @@ def _slow_read_s(failure: FailureRecord, measured: Iterable[ShardResults]) -> fl
 
 
 def _alarms_of(failure: FailureRecord) -> set[Kind]:
-    is_present = isinstance(failure.subject, FailingDelivery) and not failure.has_stopped
-    return alarmed_kinds(failure) if is_present else set()
-
-
-def _rate(rows: Iterable[ResultRow]) -> Rate:
-    return Rate.sum_of(Rate(row.failed, row.tests) for row in rows)
-
-
-def _row(rate: Rate) -> ResultRow:
-    return ResultRow(Activity.RECEIVE, RowState.FAILING, rate.total, rate.missed, alarm=RowAlarm.OWN)
+    return alarmed_kinds(failure) if isinstance(failure.subject, FailingDelivery) else set()

@@ -1,7 +1,8 @@
 """One reading of the meter: the rows and the due deliveries of one failure on one shard."""
 
+from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 
@@ -25,8 +26,8 @@ from canary.judge.incident.measuring.calls import (
     session_tests,
     suspect_nodes,
 )
-from canary.judge.incident.measuring.deliveries import Mean
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests
+from canary.judge.incident.measuring.rounds import Rounds, Tally
 from canary.judge.incident.measuring.weights import evenly
 from canary.judge.incident.measuring.window import (
     LONGEST_S,
@@ -39,9 +40,16 @@ from canary.judge.incident.measuring.window import (
     recent_window,
     senders,
 )
-from canary.judge.results.leading import Stretch, is_worse, row_of_alarm, worst_rows
-from canary.judge.results.result import Result, count_affected, is_exact, median_s, send_share
-from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, row_of
+from canary.judge.results.leading import row_of_alarm, worst_rows
+from canary.judge.results.result import Result, count_affected, median_s, send_share
+from canary.judge.results.rows import (
+    ACTIVITIES,
+    NODE_PAIRS_MAX,
+    Alarms,
+    counted_kinds,
+    kinds_in_order,
+    row_of,
+)
 from canary.judge.timeline import restarts
 
 USUAL_S = 60.0
@@ -55,7 +63,7 @@ LOST_S = (60.0, 10.0)
 Calls are seconds apart, so the first that fails may come long after the drop."""
 
 FINAL_S = 15.0
-"""So long after its deadline, a delivery is final for the mean. Lost sessions have their alarm by then."""
+"""So long after its deadline, a delivery is final for the worst and the mean. Lost sessions have their alarm by then."""
 
 NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
 
@@ -64,9 +72,8 @@ NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
 class Due:
     """The deliveries that were due on one shard during one failure."""
 
+    rounds: Rounds
     now: ResultRow = NO_ROW
-    worst: ResultRow = NO_ROW
-    mean: Mean = field(default_factory=Mean)
 
 
 class Reading:
@@ -89,7 +96,6 @@ class Reading:
         self._since_at = failure.since_wall - self._offset_s
         """When the present failure began. After a relapse, that is later than the onset."""
         self._changed_at = max(changed_at, self._since_at)
-        self._stretch = Stretch(self._changed_at + self._offset_s, tests.round_s)
         self._kinds = alarms.own | alarms.other
         self._evenly = partial(evenly, placements=tests.timeline.placements[tests.shard])
 
@@ -110,43 +116,77 @@ class Reading:
             self._timeline, self._shard, self._since_at - before_s, self._since_at + after_s
         )
         suspects = suspect_nodes(lost, self.tests.history.calls[self._shard, Aspect.CONNECT], self._since_at)
-        worst = worst_rows(recent, before.worst, self._stretch)
+        worst = worst_rows(recent, before.worst)
         connected = self._timeline.connected_nodes(self._shard)
         return ShardResults(self._shard, tuple(recent), worst, suspects, tuple(connected))
 
-    def with_late_arrivals(self, row: ResultRow) -> ResultRow:
-        """Return an earlier row in which the messages that have arrived since are late, and not missing."""
-        from_at, until_at = row.from_wall - self._offset_s, row.until_wall - self._offset_s
-        has_news = self._now < self.tests.history.corrected_at + self._round_s + self.tests.deadline_s
-        if not has_news or self._now > until_at + LONGEST_S or Kind.UNDELIVERED not in dict(row.kinds):
+    def rounds_of(self, worst: ResultRow | None) -> Rounds:
+        """Return new counts for a row. `worst` is its worst stretch in earlier runs."""
+        if worst is None or not worst.hurts:
+            return Rounds()
+        times = worst.from_wall - self._offset_s, worst.until_wall - self._offset_s
+        carried = Tally(*times, worst.tests, Counter(dict(worst.kinds)), worst.slow)
+        if worst.state is RowState.SLOW:
+            return Rounds(carried._replace(slow_s=worst.latency_s))
+        return Rounds(carried._replace(late_s=worst.latency_s if Kind.LATE in carried.kinds else None))
+
+    def count_row(self, rounds: Rounds, row: ResultRow) -> None:
+        """Add the latest tests of the row send or receive to `rounds`."""
+        if (from_at := self._uncounted_from_at(rounds)) is None:
+            return
+        results = self._heartbeat_tests(row.activity, from_at, row.usual_s)
+        self._count(rounds, [] if row.alarm is RowAlarm.OTHER else results, from_at)
+
+    def with_worst_stretch(self, row: ResultRow, rounds: Rounds) -> ResultRow:
+        """Return a row of `worst` with the figures of all tests of its worst stretch."""
+        if not row.hurts or (worst := rounds.worst(counted_kinds(row))) is None:
             return row
-        results = [one for one in self.tests.deliveries(from_at) if one.due_at <= until_at]
-        again = row_of(row.activity, self._evenly(results), Alarms({Kind.UNDELIVERED}))
-        return (
-            replace(row, kinds=again.kinds, latency_s=again.latency_s) if again.failed == row.failed else row
+        tally = worst.tally
+        latency_s = tally.slow_s if row.state is RowState.SLOW else tally.late_s
+        return replace(
+            row,
+            tests=tally.tests,
+            failed=tally.kinds.total(),
+            slow=tally.slow,
+            kinds=kinds_in_order(tally.kinds, tally.tests, {row.kind} if row.kind else set()),
+            latency_s=latency_s or row.latency_s,
+            from_wall=tally.from_at + self._offset_s,
+            until_wall=tally.until_at + self._offset_s,
+            is_steady=worst.is_steady and (row.is_steady or not self._failure.spans_runs),
         )
+
+    @property
+    def _last_failure_at(self) -> float:
+        return (self._failure.last_failure_wall or inf) - self._offset_s
+
+    def _uncounted_from_at(self, rounds: Rounds) -> float | None:
+        """Return the due time from which `rounds` needs the tests. None if it has all up to the end."""
+        rounds.take_back(self._last_failure_at + self._round_s)
+        from_at = max(self._onset_at - ROUNDING_S, rounds.final_at)
+        return None if self._failure.has_stopped and self._last_failure_at < from_at else from_at
+
+    def _count(self, rounds: Rounds, results: Sequence[Result], from_at: float) -> None:
+        deadline_s = self.tests.deadline_s
+        until_at = min(self._last_failure_at + self._round_s, decided_at(results, self._now, deadline_s))
+        half_kept_at = (self.tests.history.complete_from_at + self._now) / 2
+        final_at = max(self._now - deadline_s - FINAL_S, half_kept_at)
+        rounds.count(self._evenly(results), from_at, until_at, final_at, self._round_s)
 
     def count_due(self, due: Due, read: Callable[[float], list[Result]]) -> None:
         """Update `due`. `read` returns the deliveries that were due from a time on."""
         deadline_s = self.tests.deadline_s
-        last_at = (self._failure.last_failure_wall or inf) - self._offset_s
-        due.mean.take_back(last_at + self._round_s)
-        mean_from_at = max(self._onset_at - ROUNDING_S, due.mean.summed_at)
         if self._failure.has_stopped:
             due.now = replace(NO_ROW, from_wall=due.now.from_wall)
-            if last_at < mean_from_at:
-                return
-        results = read(min(mean_from_at, self._read_from_at(due.now)))
-        until_at = min(last_at + self._round_s, decided_at(results, self._now, deadline_s))
-        half_kept_at = (self.tests.history.complete_from_at + self._now) / 2
-        final_at = max(self._now - deadline_s - FINAL_S, half_kept_at)
-        due.mean.count(self._evenly(results), mean_from_at, until_at, final_at, self._round_s)
+        if (from_at := self._uncounted_from_at(due.rounds)) is None:
+            return
+        results = read(min(from_at, self._read_from_at(due.now)))
+        self._count(due.rounds, results, from_at)
         has_failed = count_affected(results) > 0
         if self._failure.has_stopped or (window := self._window(results, due.now, has_failed)) is None:
             return
         counted = self._evenly(window.results)
         failed = count_affected(counted)
-        row = ResultRow(Activity.RECEIVE, RowState.FAILING, len(counted), failed, is_exact=is_exact(counted))
+        row = ResultRow(Activity.RECEIVE, RowState.FAILING, len(counted), failed)
         row = self._dated(replace(row, alarm=RowAlarm.OWN if failed else RowAlarm.NONE), window)
         # An old share would lower that of the agents which can still measure.
         if window.is_partial or window.until_at < self._now - 2 * (deadline_s + self.tests.period_s):
@@ -154,8 +194,6 @@ class Reading:
             return
         if failed or not row.tests or not due.now.failed:
             due.now = row
-        if not due.worst.failed or is_worse(row, due.worst, self._stretch):
-            due.worst = row
 
     # --- connect and history ---
 
@@ -197,15 +235,11 @@ class Reading:
 
     def _heartbeat_row(self, activity: Activity, before: ResultRow | None) -> ResultRow:
         has_alarm = self._has_alarm(activity)
-        is_slowdown = Kind.LATE in self._kinds and Kind.UNDELIVERED not in self._kinds
-        deliveries = partial(self.tests.deliveries, is_slowdown=is_slowdown)
-        read = self.tests.sends if activity is Activity.SEND else deliveries
-        usual_s = before.usual_s if before else self._usual_s(read)
+        usual_s = before.usual_s if before else self._usual_s(activity)
         is_new_alarm = has_alarm and before is not None and before.alarm is RowAlarm.NONE
-        results = read(self._read_from_at(None if is_new_alarm else before))
-        if activity is Activity.SEND:  # the bound of a route is made for deliveries
-            results = self._without_restarts(activity, results)
-            results = [_slow_only_above(one, FAR_ABOVE * (usual_s or 0.0)) for one in results]
+        results = self._heartbeat_tests(
+            activity, self._read_from_at(None if is_new_alarm else before), usual_s
+        )
         # A node that freezes again and again works in between, which a short window would show alone.
         recent_at = max(self._since_at, self._now - USUAL_LONGEST_S)
         freezes = sum(one.until_at >= recent_at for one in self.tests.silences)
@@ -217,8 +251,16 @@ class Reading:
             row = replace(row, send_share=send_share(window.results, self.tests.sends(window.from_at)))
         return replace(row, usual_s=usual_s)
 
-    def _usual_s(self, read: Callable[[float], list[Result]]) -> float | None:
-        results = read(self._onset_at - max(USUAL_S, 3 * self._round_s))
+    def _heartbeat_tests(self, activity: Activity, from_at: float, usual_s: float | None) -> list[Result]:
+        if activity is Activity.RECEIVE:
+            is_slowdown = Kind.LATE in self._kinds and Kind.UNDELIVERED not in self._kinds
+            return self.tests.deliveries(from_at, is_slowdown)
+        # The bound of a route is made for deliveries.
+        sends = self._without_restarts(activity, self.tests.sends(from_at))
+        return [_slow_only_above(send, FAR_ABOVE * (usual_s or 0.0)) for send in sends]
+
+    def _usual_s(self, activity: Activity) -> float | None:
+        results = self._heartbeat_tests(activity, self._onset_at - max(USUAL_S, 3 * self._round_s), None)
         return median_s(one for one in results if one.due_at < self._onset_at and not one.is_affected)
 
     def _read_from_at(self, before: ResultRow | None) -> float:

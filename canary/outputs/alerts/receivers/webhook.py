@@ -200,7 +200,7 @@ class WebhookData(Struct):
     unobserved: Annotated[
         str | UnsetType,
         Meta(
-            description="Present if the failure is no longer seen, although no test has shown a repair. "
+            description="Present if the incident is closed, although no test has shown a repair. "
             "`moved`: new sessions may be on other nodes. `restarted`: the agent has closed the failing ones."
         ),
     ] = UNSET
@@ -271,8 +271,8 @@ def webhook_body(notice: Notification, stage: Stage) -> bytes:
         data.functions = notice.incident.functions if notice.incident else (notice.function,)
     if notice.incident and notice.incident.users:
         data.users = notice.incident.users.names
-    if notice.incident and notice.incident.unobserved:
-        data.unobserved = notice.incident.unobserved.value
+    if notice.incident and notice.incident.closed_in_doubt:
+        data.unobserved = notice.incident.closed_in_doubt.value
     if notice.incident and notice.brief:
         data.briefing = _briefing_data(notice.brief)
     if notice.is_recovering:

@@ -190,21 +190,24 @@ async def test_a_place_that_changes_all_the_time_sends_ever_fewer_updates(autoju
 
 
 @pytest.mark.parametrize(
-    ("change", "within_s"),
+    ("change", "within_s", "words"),
     [
-        ({"failed": 8, "outages": (Outage("us-east", (), 0, True),)}, 1),
-        ({"failed": 8, "kind": Kind.LATE}, WORSE_S),
-        ({"failed": 1}, WORSE_S),
+        ({"failed": 8, "outages": (Outage("us-east", (), 0, True),)}, 1, ["PAGE", "UPDATE"]),
+        ({"failed": 8, "scope": on_node("n9")}, WORSE_S, ["PAGE", "UPDATE"]),
+        ({"failed": 8, "kind": Kind.LATE}, PAUSE_MAX_S, ["PAGE"]),
+        ({"failed": 1}, PAUSE_MAX_S, ["PAGE"]),
     ],
 )
-async def test_a_message_that_has_become_false_is_corrected(autojump_clock, change, within_s):
+async def test_only_a_failure_that_is_worse_or_elsewhere_gets_an_update(
+    autojump_clock, change, within_s, words
+):
     async with fleet("a") as world:
         agent = world.start("a")
         agent.sees(8)
         await trio.sleep(5)
         agent.sees(**change)
         await trio.sleep(within_s)
-    assert world.words() == ["PAGE", "UPDATE"]
+    assert world.words() == words
 
 
 async def test_the_pauses_of_a_rare_failure_do_not_delay_a_correction(autojump_clock):
@@ -213,7 +216,7 @@ async def test_the_pauses_of_a_rare_failure_do_not_delay_a_correction(autojump_c
         agent.sees(8)
         await trio.sleep(5)
         for has_paused in [False, True] * 4:
-            agent.sees(1, has_paused=has_paused)
+            agent.sees(8, scope=on_node("n9"), has_paused=has_paused)
             await trio.sleep(10)
     assert world.words() == ["PAGE", "UPDATE"]
 
