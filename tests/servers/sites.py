@@ -70,11 +70,11 @@ class _SocketIo(SocketIo):
 def on_socketio(place: Path) -> Iterator[Site]:
     with _SocketIo(place / "servers") as servers:
         nodes = ", ".join(f'{name} = "{url}"' for name, url in servers.urls.items())
-        _write_example(place, f"nodes = {{ {nodes} }}")
+        write_example(place, f"nodes = {{ {nodes} }}")
         yield Site(servers, {"CHAT_PASSWORD": servers.secret})
 
 
-class _BalancedSocketIo(SocketIo):
+class BalancedSocketIo(SocketIo):
     """Each node has its own user in Redis, so that it can lose its events and keep its store."""
 
     balancer: Balancer
@@ -124,10 +124,10 @@ def behind(
 ) -> Iterator[Site]:
     """Run the nodes of `on_socketio` behind one address. `keys` are further lines of the shard's table."""
     with (
-        _BalancedSocketIo(place / "servers", network, nodes) as servers,
+        BalancedSocketIo(place / "servers", network, nodes) as servers,
         kind(place / "balancer", f"{network}.20", servers.urls, method) as servers.balancer,
     ):
-        _write_example(place, f'url = "{servers.balancer.url}"\n{keys}')
+        write_example(place, f'url = "{servers.balancer.url}"\n{keys}')
         yield Site(servers, {"CHAT_PASSWORD": servers.secret})
 
 
@@ -165,7 +165,7 @@ def _init(
     assert done.code == 0, done.stderr
 
 
-def _write_example(place: Path, address: str) -> None:
+def write_example(place: Path, address: str) -> None:
     # Without a terminal, `canary init` writes only a template for a described chat.
     example = (ROOT / "examples" / "socketio" / "regions.toml").read_text()
     config, count = re.subn(r"^nodes = .*$", address, example, flags=re.MULTILINE)

@@ -22,14 +22,14 @@ from tests.servers.nights import Night
 from tests.servers.on_call import OnCall, watched
 from tests.servers.on_redis import REDIS_PORT
 from tests.servers.recording.plain import PlainClients
-from tests.servers.sites import Site, _BalancedSocketIo, _write_example
+from tests.servers.sites import BalancedSocketIo, Site, write_example
 
 SETTINGS = '[detection]\nresolve_hold = "20s"\ntolerated_latency = "1s"\n'
 CALM_S, AFTERMATH_S, WINDOW_S = 40, 20, 20
 SPARE = ("n5", "n6")
 
 
-class Chat(_BalancedSocketIo):
+class Chat(BalancedSocketIo):
     """Its nodes report their builds. The `SPARE` ones run v2."""
 
     wrong_secret_at = ""
@@ -174,7 +174,7 @@ def site(network: str, place: Path) -> Iterator[Site]:
     ):
         for name in SPARE:
             chat.remove(name)
-        _write_example(place, f'url = "{chat.balancer.url}"\n{NODE_FROM}\nmin_nodes = 3')
+        write_example(place, f'url = "{chat.balancer.url}"\n{NODE_FROM}\nmin_nodes = 3')
         config, table = place / "regions.toml", "[shards.chat.subscribe]\n"
         keys = 'expect = { ok = true }\ntake = { build = "build" }\n'
         config.write_text(config.read_text().replace(table, table + keys))

@@ -46,6 +46,8 @@ class Played:
     stored: list[Stored] = field(default_factory=list)
     said: list[str] = field(default_factory=list)
     bugs: list[str] = field(default_factory=list)
+    deliveries: list[tuple[float, bool]] = field(default_factory=list)
+    """As in `Chat`."""
 
     @property
     def is_alert_open(self) -> bool:
@@ -61,25 +63,27 @@ class _Machine(Machine):
         return json.loads((await self.site(PageRequest("/api/status", "", "application/json"))).body)
 
 
-def play(script: Script, seed: int) -> Played:
+def play(script: Script, seed: int, operator: type[Operator] = Operator) -> Played:
     played, clock = Played(script), VirtualClock()
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None
     with TemporaryDirectory(prefix="canary-incident-", dir=memory) as folder:
         journal = Path(folder) / "canary.sqlite"
         with simulated_system(clock.current_time, POLL_S), unit_of_time(1.0, LONGER):
-            run_seeded(seed, clock, _play, played, Random(seed), clock, journal)
+            run_seeded(seed, clock, _play, played, operator, Random(seed), clock, journal)
         played.stored = read_journal(journal)
     return played
 
 
-async def _play(played: Played, random: Random, clock: VirtualClock, journal: Path) -> None:
+async def _play(
+    played: Played, operator_type: type[Operator], random: Random, clock: VirtualClock, journal: Path
+) -> None:
     async def receive(request: httpx.Request) -> httpx.Response:
         status = await machine.status() if machine.site else {}
         played.messages.append(Message(trio.current_time(), json.loads(request.content), status))
         return httpx.Response(202, stream=httpx.ByteStream(b"{}"))
 
     chat, stop = Chat(played.script.nodes, Random(random.random()), clock), trio.Event()
-    operator = Operator(played.script, chat, Random(random.random()))
+    operator = operator_type(played.script, chat, Random(random.random()))
     machine = _Machine("m0", chat, random, journal.parent, receive, drivers=chat)
     PROCESS.set(Process(machine))
     config = parse(CONFIGURATION, {"KEY": "a" * 44}, str, {CAPABILITIES.name: CAPABILITIES})
@@ -102,4 +106,4 @@ async def _play(played: Played, random: Random, clock: VirtualClock, journal: Pa
             while played.is_alert_open:  # noqa: ASYNC110 - the time is virtual
                 await trio.sleep(POLL_S)
         stop.set()
-    played.faults = operator.faults
+    played.faults, played.deliveries = operator.faults, chat.deliveries

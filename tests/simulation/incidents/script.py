@@ -21,7 +21,7 @@ WAYS = {
 }
 """How each activity can fail."""
 
-CALM_S = {3: 40.0, 12: 90.0}
+CALM_S = {3: 40.0, 10: 80.0, 12: 90.0}
 """By the number of nodes: the time before the fault, in which canary finds them."""
 STAGE_S = 60.0
 """How long a fault lasts before it grows, is joined by another, or is repaired."""

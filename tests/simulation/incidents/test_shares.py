@@ -1,10 +1,12 @@
 """Generated incidents whose share is hard to count."""
 
+from statistics import fmean
+
 import pytest
 
 from tests.simulation.incidents.oracle import findings
 from tests.simulation.incidents.play import play
-from tests.simulation.incidents.script import Script
+from tests.simulation.incidents.script import Operator, Script
 
 pytestmark = pytest.mark.slow
 
@@ -37,3 +39,32 @@ def test_the_removal_of_one_faulty_node_raises_the_share_of_the_other_without_a_
 def test_the_page_for_a_total_lateness_counts_the_messages_that_are_only_overdue():
     script = Script("receive", "late", "one", "growing", 3, "new", "in place")
     assert list(findings(play(script, seed=691180))) == []
+
+
+class SpreadSends(Operator):
+    async def play(self) -> None:
+        self._chat.spreads_sends = True
+        await super().play()
+
+
+def closing_error(seed: int) -> float:
+    """Return how far the share in RESOLVED is from the share of canary's deliveries that have failed."""
+    played = play(Script("send", "lost", "one", "alone", 10, "fixed", "in place"), seed, SpreadSends)
+    [fault], end = played.faults, played.messages[-1]
+    assert end.stage == "RESOLVED"
+    truth = fmean(is_lost for at, is_lost in played.deliveries if fault.from_at <= at <= fault.until_at)
+    print(f"seed {seed}: {truth:.0%} have failed; {end.headline}")
+    return abs((end.share or 0.0) - truth)
+
+
+@pytest.mark.parametrize(("trials", "right"), [(3, 3), pytest.param(100, 90, marks=pytest.mark.long)])
+@pytest.mark.timeout(3000)
+def test_a_steady_fault_that_chance_meets_ends_with_the_share_of_all_its_tests(trials, right):
+    assert sum(closing_error(seed) <= 0.04 for seed in range(1, trials + 1)) >= right
+
+
+@pytest.mark.parametrize(("course", "words"), [("alone", "chat: 33% of"), ("growing", "chat: up to 100% of")])
+@pytest.mark.parametrize("how", ["lost", "slow"])
+def test_only_a_fault_that_has_grown_ends_with_up_to(how, course, words):
+    played = play(Script("receive", how, "one", course, 3, "fixed", "in place"), seed=1)
+    assert played.messages[-1].headline.startswith(words)
