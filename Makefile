@@ -104,7 +104,7 @@ sim-cases: .venv/ready ## simulate whole agents in the cases that are written as
 sim-cut-off: .venv/ready ## simulate a node that is cut off behind a load balancer, with 200 seeds; SEEDS=n sets their number
 	@$(BIN)/python -m tests.simulation.whole --cut-off $(or $(SEEDS),200)
 
-sim-limits: .venv/ready ## simulate agents that share a connection limit, with 500 seeds; SEEDS=n sets their number
+sim-limits: .venv/ready ## simulate agents that share a connection limit and set `canaries`, with 500 seeds; SEEDS=n sets their number
 	@$(BIN)/python -m tests.simulation.whole --limits $(or $(SEEDS),500)
 
 sim-incidents: .venv/ready ## count the wrong alerts in 300 generated incidents; SEEDS=n sets their number, SEED=n shows one

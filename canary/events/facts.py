@@ -142,7 +142,7 @@ class Refused(Struct, frozen=True, gc=False):
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
     may_be_own: bool = False
-    """True if canary's agents may have filled a connection limit. It is a failure, but raises no alarm."""
+    """Obsolete, and always False."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -161,7 +161,7 @@ class Unanswered(Struct, frozen=True, gc=False):
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
     may_be_own: bool = False
-    """As in `Refused`."""
+    """Obsolete, and always False."""
 
 
 class Attached(Struct, frozen=True, gc=False):

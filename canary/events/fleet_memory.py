@@ -24,7 +24,7 @@ class Shortage(Struct, frozen=True):
 
 
 class ConnectionLimit(Struct, frozen=True):
-    """How many test clients may be added to a shard that limits connections."""
+    """A limit that version 0.6.0 has found. It is only logged now."""
 
     added_max: int
     found_wall: float

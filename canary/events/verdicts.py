@@ -177,7 +177,7 @@ class Trial(Struct, frozen=True, gc=False):
     is_persistent: bool = False
     """True if the node that failed this call has failed more calls in a row than chance explains."""
     may_be_own: bool = False
-    """For a send that has failed: as in `Refused`."""
+    """Obsolete, and always False."""
 
 
 class Flag(Word):

@@ -37,6 +37,8 @@ from canary.drivers.net.stopwatch import Stopwatch
 from canary.drivers.polls import ON_POLL
 from canary.drivers.silence import ON_SILENCE, SessionSilent
 from canary.events import (
+    UNKNOWN,
+    Acked,
     Alive,
     Aspect,
     Attached,
@@ -54,7 +56,7 @@ from canary.events import (
 from canary.fleet.attempts import Attempts
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
-from canary.fleet.phase_out import OVERLAP_S, RELEASE_CHECK_S, OpenSession, OverlapEnd, PhaseOut
+from canary.fleet.phase_out import OVERLAP_S, OpenSession, OverlapEnd, PhaseOut
 from canary.fleet.remote import RemoteReader, SendHistory
 from canary.fleet.sender import OWN_MATTERS, InFlight, ReportFact, ReportOwnFault, Sender, is_own_matter
 from canary.supervision import isolated, keep_running
@@ -71,17 +73,11 @@ ORDERLY_MIN_S = 5.0
 ALIVE_EVERY_S = 0.5
 """The shortest time between two reported signs of life of a session. A received heartbeat counts as one."""
 
-ROOM_WAITS = 5
+ROOM_WAITS = 10
 """A regular renewal waits at most so many times `OVERLAP_S` while other canaries have a second session."""
-
-EARLY_WAIT_S = 3.0
-"""An early renewal waits for its turn at most this long, because the attempts of the others may hang."""
 
 EARLY_SERIES_S = 60.0
 """After the request for an early renewal, a canary stays prepared for the next one for this long."""
-
-CLOSED_EARLY = "canary closed its previous session early, because the chat seems to limit connections"
-"""The reason that the log and the void heartbeats show."""
 
 PART = "sessions"
 """The name under which the supervisor counts the bugs in this module."""
@@ -101,24 +97,8 @@ class Placer(Protocol):
         """Return whether a further canary may open a second session now."""
         ...
 
-    def is_at_limit(self) -> bool:
-        """Return True if a connection limit permits no further session now, however urgent."""
-        ...
-
-    def defers_renewal(self) -> bool:
-        """Return True if an early renewal should wait, because many at once may fill a connection limit."""
-        ...
-
-    def ends_overlap(self, began_at: float) -> bool:
-        """Return True if a connection limit needs the connection of the session that was replaced then."""
-        ...
-
-    def observe(self, client: "Client", fact: Fact) -> Fact:
-        """Take a fact about a canary's sessions or sends, and return it as the judge must get it."""
-        ...
-
-    def note_node(self, node: str) -> None:
-        """Record the node of a session that only tests whether clients can connect."""
+    async def observe(self, client: "Client", fact: Fact) -> None:
+        """Take a fact about a canary's sessions or sends, after the judge has got it."""
         ...
 
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
@@ -166,6 +146,8 @@ class Client:
         self._next_user = canary
         self.opened_at = -inf
         """When its newest session opened."""
+        self.last_node = UNKNOWN
+        """The node of that session, also after its end."""
         self._reconnected_at = -inf
         """When it last got a session after it had lost one. No renewal waits for earlier heartbeats."""
         self.heard_at = -inf
@@ -199,7 +181,6 @@ class Client:
         self._sessions: trio.Nursery | None = None
         self._renew_at = inf
         self._room_waits = 0
-        self._awaits_turn = False
         self._early_from = -inf
         self._early_until = inf if canary.entry else -inf
         """The time in which arrivals have been remembered for long enough to permit an early renewal. A canary that follows its
@@ -214,10 +195,13 @@ class Client:
         """None after the first session was opened."""
 
     async def _tell(self, fact: Fact) -> None:
-        if self.placer is not None and type(fact) is not Sent:
-            with isolated(PART):
-                fact = self.placer.observe(self, fact)
         await self._tell_judge(fact)
+        await self._tell_placer(fact)
+
+    async def _tell_placer(self, fact: Fact) -> None:
+        if self.placer is not None and type(fact) not in (Sent, Acked):
+            with isolated(PART):
+                await self.placer.observe(self, fact)
 
     @cached_property
     def sender(self) -> Sender:
@@ -259,23 +243,11 @@ class Client:
         return self._replaced_count > 0
 
     @property
-    def has_young_session(self) -> bool:
-        """Whether less than half of the time between two regular renewals has passed since it opened."""
-        return trio.current_time() < self.opened_at + self._renew_s / 2
-
-    @property
-    def has_remote_senders(self) -> bool:
-        """Whether it receives from other agents. A replaced session is then read for a whole deadline."""
-        return self._reader is not None
-
-    @property
     def has_no_way_back(self) -> bool:
         """Whether a new session ends the use of the old one, so that it cannot be declined."""
         return getattr(self.driver, "serves_newest_session", False)
 
     def _may_renew(self) -> bool:
-        if self.placer is not None and self.placer.is_at_limit():
-            return False
         loses_kept_session = self.has_no_way_back and self.placer is not None and self.placer.keeps(self)
         return self.attached and not self.is_connecting and (self._must_move or not loses_kept_session)
 
@@ -354,24 +326,6 @@ class Client:
             self._connect(self._sessions)
             return True
         return False
-
-    def renew_in_turn(self, permits: Callable[[float], bool]) -> None:
-        """As `renew_early`, but first wait while the placer defers it."""
-        if self._awaits_turn:
-            return
-        if self.placer is None or not self.placer.defers_renewal():
-            self.renew_early(permits)
-        elif self._sessions is not None:
-            self._awaits_turn = True
-            self._sessions.start_soon(self._renew_after_wait, self.placer, permits)
-
-    async def _renew_after_wait(self, placer: Placer, permits: Callable[[float], bool]) -> None:
-        with isolated(PART):
-            with trio.move_on_after(EARLY_WAIT_S):
-                while placer.defers_renewal():  # noqa: ASYNC110 - it depends on all clients, and on the time
-                    await trio.sleep(RELEASE_CHECK_S)
-            self.renew_early(permits)
-        self._awaits_turn = False
 
     def connect_for_alert(self, permits: Callable[[float], bool]) -> bool:
         """As `connect_beside`, if the placer has room."""
@@ -583,7 +537,7 @@ class Client:
         return opened
 
     async def _report_attached(self, session: DirectSession, began_at: float, is_renewal: bool) -> None:
-        now = trio.current_time()
+        now, self.last_node = trio.current_time(), session.node
         if self._history is not None:
             self._history.attach(session.node, session.build)
         await self._tell(self._attached_fact(session, now))
@@ -699,32 +653,18 @@ class Client:
 
     async def _wait_until_done(self, opened: OpenSession) -> None:
         phase_out = PhaseOut(
-            opened,
-            self._renew_s,
-            self._in_flight.overdue_s,
-            self._may_still_arrive,
-            self._awaits_answer,
-            self._must_end_overlap,
+            opened, self._renew_s, self._in_flight.overdue_s, self._may_still_arrive, self._awaits_answer
         )
-        match await phase_out.wait():
-            case OverlapEnd.AT_LIMIT:
-                opened.release()
-                await self._report_gap(
-                    Detached(self.canary.name, trio.current_time(), CLOSED_EARLY, bug=True)
-                )
-            case OverlapEnd.SILENT:
-                # A few silent seconds can have ordinary causes, unless the shard has just broken its protocol.
-                is_violation = trio.current_time() < self._violation_at + self._renew_s
-                reason = "no sign of life from the session before it was replaced"
-                await self._report_broken_replaced_session(
-                    opened, SessionEnded(reason, violation=is_violation, code=TIMEOUT)
-                )
+        if await phase_out.wait() is OverlapEnd.SILENT:
+            # A few silent seconds can have ordinary causes, unless the shard has just broken its protocol.
+            is_violation = trio.current_time() < self._violation_at + self._renew_s
+            reason = "no sign of life from the session before it was replaced"
+            await self._report_broken_replaced_session(
+                opened, SessionEnded(reason, violation=is_violation, code=TIMEOUT)
+            )
 
     def _awaits_answer(self, sent_until: float) -> bool:
         return self.canary.sends and self.sender.awaits_answer(sent_until)
-
-    def _must_end_overlap(self, began_at: float) -> bool:
-        return self.attached and self.placer is not None and self.placer.ends_overlap(began_at)
 
     def _may_still_arrive(self, sent_before: float) -> dict[HeartbeatId, float]:
         if not self.canary.member:
@@ -739,14 +679,8 @@ class Client:
         self._trace_end(opened, ending)
         ready_at, alive_at = self.opened_at + OVERLAP_S, self._current.session.alive_at
         covered = (ready_at, alive_at) if ready_at < alive_at else None
-        await self._report_gap(structs.replace(self._detached(ending), covered=covered))
-
-    async def _report_gap(self, detached: Detached) -> None:
-        """Excuse the heartbeats that could still have arrived over a replaced session.
-
-        The canary is reported as detached, and at once as attached through the new session.
-        """
-        await self._tell(detached)
+        # This excuses the heartbeats that could still have arrived over the replaced session.
+        await self._tell_judge(structs.replace(self._detached(ending), covered=covered))
         if self._current is not None:
             await self._tell(self._attached_fact(self._current.session, trio.current_time()))
 

@@ -14,7 +14,7 @@ OVERLAP_S = 1.0
 """A replaced session is read for at least this long beside the new one.
 
 It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old
-session only. Only a connection limit shortens it; see `canary.fleet.placement.overlaps`."""
+session only."""
 
 RELEASE_CHECK_S = 0.1
 """Pause between two checks of whether a replaced session can be closed."""
@@ -36,8 +36,6 @@ class OpenSession:
 class OverlapEnd(Enum):
     DONE = auto()
     """Nothing more is expected over the replaced session."""
-    AT_LIMIT = auto()
-    """A connection limit needs its connection."""
     SILENT = auto()
     """A heartbeat that only it could receive is overdue, and no frame has arrived since that was sent."""
 
@@ -54,15 +52,11 @@ class PhaseOut:
     """Returns the heartbeats that were sent before a time and may still arrive, with their send times."""
     awaits_answer: Callable[[float], bool]
     """Returns whether a send up to a time has no answer yet. Some chats answer over the session."""
-    must_end: Callable[[float], bool]
-    """Returns whether a connection limit needs the connection of a session that was replaced at a time."""
 
     async def wait(self) -> OverlapEnd:
         """Return when the replaced session is to be closed."""
         replaced_at, checks = self.replaced.replaced_at, 0
         while self._is_needed():
-            if self.must_end(replaced_at) and not self.awaits_answer(replaced_at):
-                return OverlapEnd.AT_LIMIT
             if trio.current_time() >= replaced_at + OVERLAP_S and self._is_silent():
                 return OverlapEnd.SILENT
             checks += 1

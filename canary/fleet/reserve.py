@@ -9,8 +9,7 @@ turns in sending what is due. So a heartbeat's id names a planned sender, and `H
 that has sent it. Other agents, of any version, see only the planned senders, whose node changes.
 """
 
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
 from typing import cast
@@ -19,7 +18,7 @@ import trio
 from msgspec.structs import replace
 
 from canary.drivers import DirectSession, DriverError, FurtherUsers, Unauthorized
-from canary.events import UNKNOWN, Canary, CanaryName, Tried, Withdrawn
+from canary.events import UNKNOWN, Canary, Tried, Withdrawn
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.client import Client
 from canary.fleet.sender import Sender
@@ -63,6 +62,8 @@ class ReserveClient(Client):
 
     async def dismiss(self) -> None:
         """End its service, and close its session at once. That voids its heartbeats under way."""
+        if not self.is_serving:
+            return
         if self._current is not None:
             self._current.release()
         await self._end_service(is_closed=True)
@@ -80,30 +81,8 @@ class ReserveClient(Client):
         if attempt and attempt.node != UNKNOWN and isinstance(ending, Unauthorized):
             # Its account may not exist. The attempts of the other canaries show whether the node is at fault.
             await self._tell(replace(attempt, excused=True, is_for_alert=True))
-
-    async def hold_session(
-        self, released: trio.Event, task_status: trio.TaskStatus[DriverError | None]
-    ) -> None:
-        """Keep a session open until `released`, without serving. It must be idle.
-
-        The task starts with None when the session is open, or else with the error.
-        """
-        self.is_connecting, has_opened, failure = True, False, None
-        try:
-            await self._add_account()
-            async with self.driver.attach(self.canary) as session:
-                has_opened = True
-                if self.placer is not None:
-                    self.placer.note_node(session.node)
-                task_status.started(None)
-                await released.wait()
-        except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent
-            failure = self._bugs.driver_error(errors, f"the spare session of canary {self.canary.name}")
-        finally:
-            self.is_connecting = False
-        await cast(FurtherUsers, self.driver).close_user(self.canary)
-        if not has_opened:
-            task_status.started(failure)
+        elif attempt:
+            await self._tell_placer(attempt)
 
     async def _add_account(self) -> None:
         if not self._has_account:
@@ -160,15 +139,8 @@ class Reserve:
         self._queue = [one for one in members if one.is_serving]
         """The members in service. The first has waited longest for its turn."""
         self.planned = tuple(self._queue)
-        self.serving_max = len(self.clients)
-        """It is lower while a connection limit is known or being tested."""
-        self.counted_max = inf
-        """Before more canaries serve, the free connections must be counted."""
-        self.is_counting = False
-        self.vacant_nodes = 0
-        """The nodes behind a load balancer that have no canary."""
-        self.returns_at = -inf
-        """Canaries that have made room return then. Turns in their place would need second sessions."""
+        self._added_at: dict[ReserveClient, float] = {}
+        """When each reserve canary in service had its first session."""
         self._random = Random(plan.phase_s.get(members[0].canary.name, 0.0))
         self._paused_until, self._pause_s = -inf, FIRST_PAUSE_S
         self._has_warned = False
@@ -178,58 +150,33 @@ class Reserve:
             sender.rota = self
 
     @property
-    def may_connect(self) -> bool:
-        return trio.current_time() >= self._paused_until and not self.clients[0].has_no_way_back
-
-    @property
     def can_grow(self) -> bool:
-        return self.may_connect and self.serving < self.serving_max
-
-    @property
-    def lacking(self) -> int:
-        """How many further canaries the vacant nodes may get."""
-        return min(self.vacant_nodes, max(self.serving_max - self.serving, 0))
-
-    @property
-    def awaits_count(self) -> bool:
-        return self.lacking > 0 and self.serving >= self.counted_max
-
-    @property
-    def returns_soon(self) -> bool:
-        return trio.current_time() < self.returns_at
+        may_connect = trio.current_time() >= self._paused_until and not self.clients[0].has_no_way_back
+        return may_connect and self.serving < len(self.clients)
 
     @property
     def serving(self) -> int:
-        return len(self._queue) - len(self.planned)
+        return len(self._added_at)
 
     @property
     def idle(self) -> list[ReserveClient]:
         """The canaries that may be enlisted now."""
-        if not self.can_grow or self.awaits_count or self.is_counting:
+        if not self.can_grow:
             return []
         return [one for one in self.clients if one.is_idle]
 
-    @contextmanager
-    def counting(self) -> Iterator[list[ReserveClient]]:
-        """Yield the idle canaries, also those beyond `serving_max`. None is enlisted during the block."""
-        self.is_counting = True
-        try:
-            yield [one for one in self.clients if one.is_idle]
-        finally:
-            self.is_counting = False
+    @property
+    def connected(self) -> list[Client]:
+        """The members that have a session."""
+        return [client for client in self._queue if client.attached]
 
-    def is_over_limit(self, client: Client) -> bool:
-        """Return True if this is a reserve canary, and `serving_max` others are in service."""
-        return client.canary.is_reserve and self.serving - client.is_serving >= self.serving_max
+    def added_since(self, at: float) -> dict[ReserveClient, float]:
+        """Return the canaries in service that were added at this time or later, with their times."""
+        return {client: added_at for client, added_at in self._added_at.items() if added_at >= at}
 
-    async def give_back(self, serving_max: int, kept: Collection[CanaryName]) -> None:
-        """Dismiss the latest canaries beyond `serving_max`, but none of `kept`. A failure recalls them."""
-        staying = [one for one in self.clients if one.is_serving and one.canary.name in kept]
-        self.serving_max = max(serving_max, len(staying))
-        for client in reversed(self.clients):
-            if client.is_serving and client not in staying and self.is_over_limit(client):
-                await client.dismiss()
-                self._in_service.add(client.canary.name)
+    def pause_until(self, at: float) -> None:
+        """Enlist no canary before this time."""
+        self._paused_until = max(self._paused_until, at)
 
     @property
     def may_shrink(self) -> bool:
@@ -262,19 +209,21 @@ class Reserve:
         self._queue.append(client)
         return client.sender
 
-    def note_serving(self, client: Client) -> None:
+    def note_serving(self, client: ReserveClient) -> None:
         self._in_service.add(client.canary.name)
         if client not in self._queue:
             self._queue.insert(0, client)
+            self._added_at[client] = trio.current_time()
             self._pause_s = FIRST_PAUSE_S
 
-    def note_withdrawn(self, client: Client) -> None:
+    def note_withdrawn(self, client: ReserveClient) -> None:
         self._in_service.discard(client.canary.name)
         self._queue.remove(client)
+        del self._added_at[client]
 
     def note_failure(self, failure: DriverError) -> None:
         is_refused = isinstance(failure, Unauthorized)
-        self._paused_until = trio.current_time() + (REFUSED_PAUSE_S if is_refused else self._pause_s)
+        self.pause_until(trio.current_time() + (REFUSED_PAUSE_S if is_refused else self._pause_s))
         self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
         if is_refused and not self._has_warned:
             self._has_warned = True

@@ -51,7 +51,7 @@ from canary.fleet.nodes import Following
 from canary.fleet.nodes.rollout import Rollout
 from canary.fleet.notices import FailureNotices
 from canary.fleet.paths import keep_measuring_paths
-from canary.fleet.placement.headroom import Headroom
+from canary.fleet.placement.limit_rule import LimitRule, report_stored_limit
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.placements import Placements
 from canary.fleet.preparation import prepare_a_part
@@ -212,7 +212,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
         nursery.start_soon(_start_shard, fleet, here, prepare, nursery)
     probes = _probes_of(fleet, clients, facts, control, bugs, extra.budgets, placements)
     nursery.start_soon(probes.listen)
-    outputs += [probes.handlers, extra.handlers, needs.handlers, placements.handlers, *coverage.outputs]
+    outputs += [probes.handlers, extra.handlers, needs.handlers, *coverage.outputs]
     clocks, tolerated_s = Clocks(fleet.network), config.detection.tolerated_latency_s
     rest = tolerated_s, fleet.essential_outputs, _trace_choice(fleet.plan)
     judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, *rest)
@@ -255,20 +255,13 @@ def _place(
         shard: Reserve(plan, members, fleet.memory, needs.is_in_doubt, fleet.say, by_build=is_gate)
         for shard, members in members_beside_reserve(clients).items()
     }
-    headrooms = {
-        shard: Headroom(
-            reserve,
-            plan.config.heartbeat.of(shard),
-            fleet.memory.connection_limits,
-            needs,
-            fleet.network.wall,
-            fleet.say,
-            is_check,
-        )
-        for shard, reserve in reserves.items()
-    }
+    limit_rules = {}
+    for shard, reserve in reserves.items():
+        report_stored_limit(fleet.memory, reserve, fleet.say)
+        if not plan.config.shard(shard).address_per_node:
+            limit_rules[shard] = LimitRule(reserve, needs, fleet.say)
     placements = Placements(
-        plan, clients, needs, reserves, headrooms, is_check=is_check, keeps_sessions=fleet.keeps_sessions
+        plan, clients, needs, reserves, limit_rules, is_check=is_check, keeps_sessions=fleet.keeps_sessions
     )
     return placements, Coverage(plan, placements, following, reserves, put)
 

@@ -154,7 +154,7 @@ class Pager:
                 detector.count_successes(finding)
             elif isinstance(finding, Expected):
                 detector.expect(finding)
-            elif isinstance(finding, (Outcome, Trial)) and self._is_evidence(finding):
+            elif isinstance(finding, (Outcome, Trial)) and not self._is_failed_return(finding):
                 findings += detector.observe(finding)
             call(Incidents.observe, finding)
             if self._by_shard.guards:
@@ -163,11 +163,6 @@ class Pager:
             if isinstance(event, Outcome | Trial):
                 self._plain.observe(event)
         return findings
-
-    def _is_evidence(self, trial: Outcome | Trial) -> bool:
-        """Return False if only the diagnosis gets this result, so that it cannot raise an alarm."""
-        may_be_own = isinstance(trial, Trial) and trial.may_be_own
-        return not may_be_own and not self._is_failed_return(trial)
 
     def _is_failed_return(self, trial: Outcome | Trial) -> bool:
         """Return True if a canary lacked its session because new connections fail, which has paged already.

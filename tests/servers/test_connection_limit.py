@@ -1,4 +1,4 @@
-"""Two real agents share an address, whose connections nginx limits. The chat is healthy."""
+"""Real agents behind nginx, which limits the connections of their address. The chat is healthy."""
 
 import signal
 import time
@@ -7,7 +7,6 @@ from string import Template
 
 import pytest
 
-from canary.fleet.placement.headroom import QUIET_MIN_S
 from tests.servers.balancers import NGINX, THREE_NAMED, Nginx
 from tests.servers.nights import Night
 from tests.servers.on_call import watched
@@ -18,9 +17,7 @@ pytestmark = [pytest.mark.servers, pytest.mark.long]
 
 NETWORK = "127.0.143"
 NODES = 8
-"""The first agent then has eleven sessions. The second begins with six."""
-LIMITS = {"too few": (16, 503), "one is left": (18, 503), "429": (16, 429), "two to spare": (14, 503)}
-"""The connections, and the status of a refusal."""
+"""Without `canaries`, an agent then has eleven sessions. With `canaries = 3`, it has six."""
 
 
 def nginx_with_limit(connections: int, status: int) -> type[Nginx]:
@@ -33,18 +30,26 @@ def nginx_with_limit(connections: int, status: int) -> type[Nginx]:
     return LimitingNginx
 
 
-@pytest.mark.parametrize("limit", LIMITS.values(), ids=LIMITS)
-def test_a_second_agent_causes_no_alert(limit, tmp_path):
-    site = partial(behind, nginx_with_limit(*limit), keys=THREE_NAMED, network=NETWORK, nodes=NODES)
+@pytest.mark.parametrize("status", [503, 429])
+def test_one_agent_closes_the_clients_that_have_filled_the_limit(status, tmp_path):
+    site = partial(behind, nginx_with_limit(10, status), keys=THREE_NAMED, network=NETWORK, nodes=NODES)
     with watched(Night(site, []), tmp_path) as on_call:
-        time.sleep(QUIET_MIN_S + 15)  # until the first agent no longer suspects its added clients
+        time.sleep(90)
+    assert on_call.messages() == []
+    assert "set `canaries`" in on_call.agent.err.read_text()
+
+
+@pytest.mark.parametrize("limit", [(15, 503), (16, 429)], ids=str)
+def test_two_agents_with_the_key_cause_no_alert(limit, tmp_path):
+    keys = f"{THREE_NAMED}\ncanaries = 3"
+    site = partial(behind, nginx_with_limit(*limit), keys=keys, network=NETWORK, nodes=NODES)
+    with watched(Night(site, []), tmp_path) as on_call:
         (place := tmp_path / "second").mkdir()
         (place / "regions.toml").write_text('fleet = "second"\n' + (tmp_path / "regions.toml").read_text())
         environ = {**on_call.site.environ, "KEY": "a2V5" * 11}
         command = "run", "--json", "--listen", "none"
         with canary_running(*command, out=place / "events", cwd=place, environ=environ) as second:
-            time.sleep(3 * QUIET_MIN_S)
+            time.sleep(180)
             second.end(signal.SIGTERM)
     assert on_call.messages() == []
-    assert "seems to limit the connections" in on_call.agent.err.read_text()
     assert any(event["verdict"] == "delivered" for event in second.events("settled"))

@@ -115,7 +115,7 @@ class ExtraTraffic:
     def _renew(self, due: RenewalDue) -> None:
         client = self._clients[due.canary]
         budget = self.budgets[client.canary.shard]
-        client.renew_in_turn(partial(budget.spend, Extra.RENEWAL))
+        client.renew_early(partial(budget.spend, Extra.RENEWAL))
 
     def _expect(self, expected: Expected) -> None:
         heartbeat = expected.heartbeat

@@ -3,12 +3,7 @@
 rules.py        the table
 needs.py        which sessions are evidence of a failure, or grow old
 drains.py       which nodes get no new connections
-headroom.py     whether the added canaries have reached a connection limit
-limit_signs.py  which failures such a limit can cause
-lockout.py      whether other clients may have filled it
-spare.py        how many connections it has left
-counts.py       when these are counted
-overlaps.py     whether the second sessions of renewals fill it
+limit_rule.py   when the added canaries are closed, because they may have reached a connection limit
 pinning.py      whether the load balancer keeps each account on one node
 met.py          which nodes need a canary
 census.py       whether there are `min_nodes`

@@ -10,6 +10,7 @@ from math import inf
 import trio
 
 from canary.events import (
+    ASPECTS,
     Alarm,
     Aspect,
     CanaryName,
@@ -29,6 +30,9 @@ from canary.plan import Plan
 DOUBT_PERIODS = 3
 """After a single failure, its sessions are kept for so many periods beyond the deadline."""
 
+_Failures = dict[CanaryName, tuple[str, float]]
+"""For each canary, its shard and when it last failed."""
+
 
 class Needs:
     """Pass the events of the run to `handlers`. `trails` is that of `Watch`."""
@@ -36,8 +40,8 @@ class Needs:
     def __init__(self, plan: Plan, trails: Mapping[IncidentId, Sequence[Trail]]) -> None:
         self._trails, self._timing = trails, plan.config.heartbeat
         self._began_at = trio.current_time()
-        self._failures: dict[CanaryName, tuple[str, float]] = {}
-        """For each canary, its shard and when it last failed."""
+        self._failures: _Failures = {}
+        self._failed_deliveries: _Failures = {}
         self._suspect_since: dict[str, float] = {}
         self._alarmed: set[str] = set()
         self._long_turns = {name: group for group in _groups_with_long_sessions(plan) for name in group}
@@ -55,7 +59,7 @@ class Needs:
         searched_at = [trail.due[user] for trail in self._all_trails() if user in trail.due]
         if searched_at and not keeping:
             return SessionFacts(is_searched=opened_at <= max(searched_at))
-        has_failed = self._has_just_failed(user)
+        has_failed = self._has_just_failed(user, self._failures)
         is_searching = bool(keeping) and all(user in trail.searching for trail in keeping)
         return SessionFacts(
             only_searches=is_searching and not has_failed,
@@ -79,19 +83,17 @@ class Needs:
         trails = (trail for trail in self._all_trails() if trail.shard == shard and not trail.lost)
         return {node for trail in trails for pair in trail.failing for node in pair}
 
-    def witnesses(self) -> set[CanaryName]:
-        """Return the users on whose sessions an open failure shows."""
-        return {user for trail in self._all_trails() for user in trail.kept - trail.searching}
-
-    def just_failed(self) -> set[CanaryName]:
-        """Return the users whose sessions are kept for a failure that has not paged yet."""
-        return set(filter(self._has_just_failed, self._failures))
+    def shows_failure(self, user: CanaryName) -> bool:
+        """Return True if an open failure shows on its session, or a delivery has just failed there."""
+        if any(user in trail.kept - trail.searching for trail in self._all_trails()):
+            return True
+        return self._has_just_failed(user, self._failed_deliveries)
 
     def _all_trails(self) -> Iterator[Trail]:
         return (trail for trails in self._trails.values() for trail in trails)
 
-    def _has_just_failed(self, canary: CanaryName) -> bool:
-        shard, failed_at = self._failures.get(canary, ("", -inf))
+    def _has_just_failed(self, canary: CanaryName, failures: _Failures) -> bool:
+        shard, failed_at = failures.get(canary, ("", -inf))
         timing = self._timing.of(shard)
         recent_at = trio.current_time() - timing.deadline_s - DOUBT_PERIODS * timing.period_s
         return failed_at >= min(recent_at, self._suspect_since.get(shard, inf))
@@ -117,6 +119,8 @@ class Needs:
             return  # the judge has taken over, and may release the other end
         for canary in ends:
             self._failures[canary] = failure.labels.shard, failure.at
+            if ASPECTS[kind] in (Aspect.LIVE, Aspect.ARRIVAL):
+                self._failed_deliveries[canary] = self._failures[canary]
 
     def _note_alarm(self, alarm: Alarm) -> None:
         # When a chat is scaled down, the ends of its sessions can keep it suspect for minutes.

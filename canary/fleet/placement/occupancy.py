@@ -49,7 +49,6 @@ class Occupancy:
         self.covered_at = -inf
         self.covered = 0
         """How many nodes had a canary at `covered_at`. It falls only `RESTART_S` later."""
-        self._last_nodes: dict[Client, str] = {}
 
     def step(self, client: Client, node: str = "", has_ended: bool = False) -> Step:
         """Return what the table says about the session of a canary, or its HTTP connection to `node`."""
@@ -58,7 +57,7 @@ class Occupancy:
         others = (one for one in self.clients if one.attached and one is not client)
         facts = self.needs.facts(client.canary.name, client.opened_at)
         facts = facts._replace(
-            is_over_limit=self.reserve is not None and self.reserve.is_over_limit(client),
+            is_unwanted=not client.is_serving and self.reserve is not None and not self.reserve.can_grow,
             has_ended=has_ended,
             is_on_drained_node=is_drained,
             shares_drained_node=is_drained and any(one.node == node for one in others),
@@ -79,7 +78,7 @@ class Occupancy:
         """Record a session that has opened behind a load balancer, whether or not it will be used."""
         now, occupied = trio.current_time(), self.occupied()
         if client.is_serving and not client.attached:
-            self.met.note_end(self._last_nodes.get(client, ""))
+            self.met.note_end(client.last_node)
         if not is_named(node):
             return
         self.met.note_session(node, now)
@@ -93,7 +92,7 @@ class Occupancy:
                 self.met.note_drain(drained)
 
     def note_arrival(self, client: Client, node: str) -> None:
-        self.arrived_at[client], self._last_nodes[client] = trio.current_time(), node
+        self.arrived_at[client] = trio.current_time()
         self.visited.pop(node, None)
         put_bounded(self.visited, node, None, NODES_MAX)
 
@@ -105,13 +104,8 @@ class Occupancy:
     def advance(self, now: float) -> None:
         occupied = self.occupied()
         self.met.note_alive((node for node in occupied if node not in self.drains.drained), now)
-        self.report_vacancies()
         if len(occupied) >= self.covered or now >= self.covered_at + RESTART_S:
             self.covered, self.covered_at = len(occupied), now
-
-    def report_vacancies(self) -> None:
-        if self.reserve is not None:
-            self.reserve.vacant_nodes = len(self.vacant())
 
     @property
     def members(self) -> list[Client]:
@@ -126,7 +120,7 @@ class Occupancy:
     @property
     def can_add_canary(self) -> bool:
         """Whether a vacant node gets a canary of the reserve, now or soon."""
-        has_reserve = self.reserve is not None and (self.reserve.can_grow or self.reserve.returns_soon)
+        has_reserve = self.reserve is not None and self.reserve.can_grow
         return has_reserve and self.turns.every_s < inf
 
     @property

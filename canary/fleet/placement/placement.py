@@ -5,15 +5,11 @@ from functools import partial
 from math import inf
 
 import trio
-from msgspec.structs import replace
 
-from canary.events import Aspect, Fact, Refused, Tried, Unanswered
+from canary.events import Aspect, Fact, Tried
 from canary.fleet.client import Client
-from canary.fleet.placement.grace import Grace
-from canary.fleet.placement.headroom import Headroom
-from canary.fleet.placement.limit_signs import LimitSigns
+from canary.fleet.placement.limit_rule import LimitRule
 from canary.fleet.placement.occupancy import Occupancy, is_named
-from canary.fleet.placement.overlaps import Overlaps
 from canary.fleet.placement.rules import KEEPING, Step
 from canary.fleet.placement.searches import Candidate, Goal, Searches
 from canary.fleet.reserve import ReserveClient
@@ -26,43 +22,23 @@ UNNOTICED_S = 10.0
 HURRIED_STEP_S = 0.05
 """The pause between two candidates at the start, and in a spot check."""
 
-GAP_FACTOR = 3
-"""Near a possible connection limit, the pause after a candidate is so many times the time that it took."""
-
-SECOND_SESSIONS_MAX = 2
-"""While an agent spreads its canaries over the nodes, so many may have two sessions at the same time."""
-
 
 class Placement:
     """Implements `canary.fleet.client.Placer`. Behind a load balancer, call `advance` about once a second."""
 
-    def __init__(self, occupancy: Occupancy, headroom: Headroom | None, grace: Grace | None) -> None:
-        self.occupancy, self._headroom, self._grace = occupancy, headroom, grace
-        self._searches = Searches(occupancy, self.doubts_room)
-        self._signs = LimitSigns(planned=()) if headroom is None else headroom.signs
-        self._overlaps = Overlaps(occupancy.clients, headroom)
+    def __init__(self, occupancy: Occupancy, limit_rule: LimitRule | None) -> None:
+        self.occupancy, self._limit_rule = occupancy, limit_rule
+        self._searches = Searches(occupancy)
         self._candidate: Candidate | None = None
-        self._opened_at = self._paused_until = self._gap_until = -inf
+        self._paused_until = -inf
 
-    def observe(self, client: Client, fact: Fact) -> Fact:
-        if type(fact) is Tried and fact.error and not fact.excused:
+    async def observe(self, client: Client, fact: Fact) -> None:
+        if type(fact) is Tried and fact.error and not fact.excused and client.is_serving:
             self.occupancy.drains.note_failed_attempt()
-        if not client.canary.is_balanced and self._headroom is None:
-            return fact
-        if type(fact) is Tried and _is_session_beside(fact):
-            self._signs.note_session(fact.at)
-            if client.canary.is_balanced:
-                self.note_node(fact.node)
-        failure = self._signs.failure_of(client, fact)
-        if client.canary.is_balanced:
-            self._overlaps.observe(client, fact, failure)
-        if self._headroom is not None:
-            self._headroom.observe(client, fact, failure)
-            if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
-                return replace(fact, excused=True)
-        if isinstance(fact, Refused | Unanswered) and failure and self._grace and self._grace.covers(fact.at):
-            return replace(fact, may_be_own=True)
-        return fact
+        if type(fact) is Tried and _is_session_beside(fact) and client.canary.is_balanced:
+            self.note_node(fact.node)
+        if self._limit_rule is not None:
+            await self._limit_rule.observe(client, fact)
 
     def note_node(self, node: str) -> None:
         if is_named(node):
@@ -75,9 +51,6 @@ class Placement:
 
     def accepts(self, client: Client, node: str, is_forced: bool) -> bool:
         occupancy = self.occupancy
-        self._signs.note_session(trio.current_time())
-        if self._headroom is not None:
-            self._headroom.note_session()
         if client.canary.is_balanced:
             occupancy.note_candidate(client, node)
         step = occupancy.step(client, has_ended=is_forced)
@@ -104,13 +77,10 @@ class Placement:
         occupancy, candidate = self.occupancy, self._candidate
         if candidate is not None and candidate.client is client and not candidate.is_answered:
             candidate.is_answered = True
-            self._leave_gap()
             is_wanted = candidate.wants(node) if is_named(node) else client.is_serving
             if is_wanted:
                 self._searches.note_met(candidate.goal)
             return is_wanted
-        if step is Step.RENEW and client.has_young_session and self._overlaps.suspects_limit:
-            return False  # an early renewal only tests whether clients can connect, which needs no overlap
         if client not in occupancy.arrived_at:
             return True
         if step is Step.SEARCH:
@@ -126,32 +96,24 @@ class Placement:
 
     # --- when a session is opened or closed -----------------------------------------------------------------
 
-    def is_at_limit(self) -> bool:
-        if self.occupancy.reserve is not None and self.occupancy.reserve.is_counting:
-            return True
-        return self._headroom is not None and self._headroom.is_tight and self._overlaps.count > 0
-
     def has_room(self) -> bool:
+        """Behind one address, second sessions open one at a time, so that they fit into a limit."""
         occupancy = self.occupancy
-        if self.is_at_limit() or (self._overlaps.suspects_limit and self._overlaps.count):
-            return False
         if not occupancy.arrived_at or not occupancy.is_spreading or occupancy.turns.is_one_lap:
             return True
-        return self._overlaps.count < SECOND_SESSIONS_MAX
+        return not self._has_second_session
 
-    def defers_renewal(self) -> bool:
-        # Waiting would delay the page for a faulty node, so it needs a sign of a limit.
-        return self._overlaps.suspects_limit and not self.has_room()
-
-    def ends_overlap(self, began_at: float) -> bool:
-        return self._overlaps.must_end(began_at)
+    @property
+    def _has_second_session(self) -> bool:
+        """That of a withdrawn canary counts too, while it is still read."""
+        return any(client.has_two_sessions or client.is_closing for client in self.occupancy.clients)
 
     async def advance(self, now: float, budget: Budget) -> None:
         """Take the steps that are due, as far as `budget` permits."""
         occupancy, pay = self.occupancy, partial(budget.spend, Extra.RENEWAL)
         for client in (one for one in reversed(occupancy.clients) if one.is_serving):
             step = occupancy.step(client)
-            if step is Step.SEARCH or (step is Step.LEAVE and not self._overlaps.count):
+            if step is Step.SEARCH or (step is Step.LEAVE and not self._has_second_session):
                 client.renew_early(pay)
             elif step is Step.CLOSE and isinstance(client, ReserveClient):
                 await client.withdraw()
@@ -160,8 +122,7 @@ class Placement:
                 client.prepare_renewal()
             occupancy.advance(now)
             self._searches.note_vacancies()
-            is_replacing = any(client.has_two_sessions for client in occupancy.members)
-            if (not is_replacing or self.doubts_room()) and self.has_room() and self._is_ready(now):
+            if self.has_room() and self._is_ready(now):
                 self._open_next(now, budget)
 
     def _open_next(self, now: float, budget: Budget) -> None:
@@ -171,58 +132,33 @@ class Placement:
                 return
 
     def _pay(self, goal: Goal, budget: Budget, now: float) -> bool:
-        if goal is Goal.ROOM or self._searches.seeks_stopped(goal, now):
-            is_paid = budget.spend_on_stopped_node(now)
-        else:
-            is_paid = budget.spend(Extra.RENEWAL, now)
-        if is_paid or self._headroom is None:
-            return is_paid
-        return goal in (Goal.ROOM, Goal.EXPLORE) and self._headroom.permits_unpaid(budget, now)
+        if self._searches.seeks_stopped(goal, now):
+            return budget.spend_on_stopped_node(now)
+        return budget.spend(Extra.RENEWAL, now)
 
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
         if not self._is_ready(now):
-            return self._candidate is not None or now < self._gap_until or self.doubts_room()
-        self.occupancy.report_vacancies()
+            return self._candidate is not None
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
         candidates = [one for one in wanted if self._searches.is_promising(one.goal, now)]
         if self.has_room():
             any(self._open(candidate, now, lambda _: True) for candidate in candidates)
         return bool(candidates)
 
-    async def try_spare_connections(self) -> None:
-        """Give the outsiders second sessions for a moment, so that these meet a limit before a send does."""
-        reserve = self.occupancy.reserve
-        for outsider in (one for one in self.occupancy.clients if not one.canary.member):
-            if reserve and reserve.serving and outsider.renew_early():
-                while outsider.is_connecting:  # noqa: ASYNC110 - a client has no event for that
-                    await trio.sleep(HURRIED_STEP_S)
-
     def _is_ready(self, now: float) -> bool:
         """Return False while a candidate opens, and for a while after one has failed."""
         if self._candidate is not None and not self._candidate.client.is_connecting:
             if not self._candidate.is_answered:
-                self._searches.note_failure(self._candidate.client, now)
                 self._paused_until = now + self._pause_s(self._candidate.client, now)
             self._candidate = None
-        return self._candidate is None and now >= max(self._paused_until, self._gap_until)
-
-    def _leave_gap(self) -> None:
-        """Delay the next candidate, so that most sends of another agent find a connection."""
-        if self._headroom is not None and self._headroom.may_starve_others:
-            now = trio.current_time()
-            self._gap_until = now + min(GAP_FACTOR * (now - self._opened_at), STEP_S)
+        return self._candidate is None and now >= self._paused_until
 
     def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
-        if self._headroom is not None and self._headroom.needs_candidate:
-            return self._headroom.pause_s
         is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.covered_at + UNNOTICED_S
         # The reserve has its own pause. Its attempts do not count, so they must not hold up the others.
         return STEP_S if is_restart or not client.is_serving else TURN_S
-
-    def doubts_room(self) -> bool:
-        return self._headroom is not None and self._headroom.needs_candidate
 
     def _open(self, candidate: Candidate, now: float, pay: Callable[[float], bool]) -> bool:
         client = candidate.client
@@ -231,10 +167,8 @@ class Placement:
         begin = client.enlist if isinstance(client, ReserveClient) and client.is_idle else client.renew_early
         if not begin(pay):
             return False
-        self._candidate, self._opened_at = candidate, now
+        self._candidate = candidate
         self._searches.note_opening(candidate, now)
-        if self._headroom is not None and client.is_serving:  # it learns of no other canary's refusal
-            self._headroom.note_candidate()
         return True
 
 

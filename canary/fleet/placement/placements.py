@@ -8,11 +8,10 @@ from typing import NoReturn
 
 import trio
 
-from canary.events import Attached, Canary, Discovered, EventHandlers
+from canary.events import Attached, Canary
 from canary.fleet.client import Client
 from canary.fleet.placement.census import Census
-from canary.fleet.placement.grace import Grace
-from canary.fleet.placement.headroom import Headroom
+from canary.fleet.placement.limit_rule import LimitRule
 from canary.fleet.placement.met import MetNodes
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.occupancy import Occupancy
@@ -29,7 +28,7 @@ from canary.supervision import isolated, keep_running
 PART = "placement"
 """The name under which the supervisor counts the bugs in this package."""
 
-AT_START = Goal.ROOM, Goal.ACCOUNT, Goal.SPREAD, Goal.EXPLORE
+AT_START = Goal.ACCOUNT, Goal.SPREAD, Goal.EXPLORE
 
 RESTART_TRIES = 4
 """The candidates in each `STEP_S` while a node restarts, and half of the budget is left. With one, chance
@@ -39,10 +38,8 @@ would hide one of three nodes for five seconds after every eighth restart."""
 class Placements:
     """Gives each client its placement. Call `start` when the clients have their first sessions.
 
-    Pass the events of the run to `handlers`.
-
     Args:
-        reserves, headrooms: by shard.
+        reserves, limit_rules: by shard.
         is_check: the canaries visit each node once, and quickly.
         keeps_sessions: the canaries leave their nodes only for those that have had none.
     """
@@ -53,20 +50,17 @@ class Placements:
         clients: Sequence[Client],
         needs: Needs,
         reserves: Mapping[str, Reserve],
-        headrooms: Mapping[str, Headroom],
+        limit_rules: Mapping[str, LimitRule],
         *,
         is_check: bool,
         keeps_sessions: bool,
     ) -> None:
-        self._is_check, self._needs, self._headrooms = is_check, needs, headrooms
+        self._is_check, self._needs = is_check, needs
         self._occupancies: dict[tuple[str, str], Occupancy] = {}
         self._shards = {shard.name: shard for shard in plan.config.shards}
         self.censuses = {name: Census(shard.min_nodes) for name, shard in self._shards.items()}
         self.met = {name: MetNodes() for name in self._shards}
         self._balanced: dict[Placement, SendPlacement] = {}
-        self.handlers = EventHandlers({Discovered: self._note_remote_sends})
-        shared = headrooms.keys() & {canary.shard for canary in plan.remote_receivers}
-        graces = {name: Grace(headrooms[name], plan.config.heartbeat.of(name).period_s) for name in shared}
         groups: dict[tuple[str, str], list[Client]] = {}
         for client in clients:
             groups.setdefault((client.canary.shard, client.canary.region), []).append(client)
@@ -78,17 +72,13 @@ class Placements:
             reserve = reserves[name] if any(client.canary.is_reserve for client in group) else None
             occupancy = Occupancy(shard, group, self.censuses[name], self.met[name], turns, needs, reserve)
             self._occupancies[name, region] = occupancy
-            placement = Placement(occupancy, headrooms.get(name), graces.get(name))
+            placement = Placement(occupancy, limit_rules.get(name))
             for client in group:
                 client.placer = placement
             if occupancy.members:
                 self._balanced[placement] = SendPlacement(group, turns, occupancy.step)
                 for client in group:
                     client.prepare_renewal()
-
-    def _note_remote_sends(self, heartbeat: Discovered) -> None:
-        if headroom := self._headrooms.get(heartbeat.shard):
-            headroom.note_remote_sends(heartbeat)
 
     def needs_new_session(self, user: Canary, session: Attached) -> bool:
         """Return whether a user of the probes must replace its session."""
@@ -99,12 +89,8 @@ class Placements:
 
     async def start(self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random) -> None:
         """Spread the canaries over the nodes, and go on in a task of `nursery`."""
-        for headroom in self._headrooms.values():
-            nursery.start_soon(keep_running, PART, headroom.run)
         with isolated(PART):
             await self._spread()
-            if self._is_check:
-                await self._try_spare_connections()
         for placement in self._balanced:
             placement.occupancy.begin(trio.current_time())
         if self._balanced and self._is_check:
@@ -129,14 +115,6 @@ class Placements:
             while self._hurry(*AT_START) or any(one.has_two_sessions for one in self._members()):  # noqa: ASYNC110
                 await trio.sleep(HURRIED_STEP_S)
 
-    async def _try_spare_connections(self) -> None:
-        clients = [client for one in self._spreading() for client in one.occupancy.clients]
-        with trio.move_on_after(SPREAD_S):
-            for placement in self._spreading():
-                await placement.try_spare_connections()
-            while any(one.has_two_sessions for one in clients):  # noqa: ASYNC110 - no event for that
-                await trio.sleep(HURRIED_STEP_S)
-
     async def _keep_visiting(self, nursery: trio.Nursery) -> NoReturn:
         while True:
             await trio.sleep(HURRIED_STEP_S)
@@ -150,9 +128,7 @@ class Placements:
         self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random
     ) -> NoReturn:
         while True:
-            urgent = [
-                one for one in self._balanced if one.doubts_room() or _is_urgent(one.occupancy, budgets)
-            ]
+            urgent = [one for one in self._balanced if _is_urgent(one.occupancy, budgets)]
             rounds = [urgent] * (RESTART_TRIES - 1) if urgent else []
             rounds.append([*self._balanced])
             for placements in rounds:

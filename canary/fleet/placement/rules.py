@@ -30,7 +30,7 @@ KEEPING = Step.KEEP, Step.KEEP_OR_SPREAD
 
 
 class SessionFacts(NamedTuple):
-    is_over_limit: bool = False
+    is_unwanted: bool = False
     has_ended: bool = False
     only_searches: bool = False
     is_evidence: bool = False
@@ -47,8 +47,8 @@ class SessionRule(NamedTuple):
 
 
 RULES = (
-    # Canary has added this client, and a connection limit is suspected or known.
-    SessionRule(lambda session: session.is_over_limit, Step.CLOSE),
+    # It would add a client, and adding has been paused since it began to open.
+    SessionRule(lambda session: session.is_unwanted, Step.CLOSE),
     # It is closed or silent, or the canary has another account or address now. A driver tries a new login
     # beside the session, and ends it only if that works at the same node, or the chat reports an expiry.
     SessionRule(lambda session: session.has_ended, Step.OPEN),

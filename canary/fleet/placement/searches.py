@@ -34,8 +34,6 @@ ACCOUNTS_PER_NODE = 5
 class Goal(Enum):
     """Why a candidate is opened, the most urgent first."""
 
-    ROOM = auto()
-    """It is not known whether the added canaries have left a connection free."""
     ACCOUNT = auto()
     """Reconnecting moves no account, and another account may reach a node without a canary."""
     SPREAD = auto()
@@ -59,17 +57,16 @@ class Candidate:
 
 
 class Searches:
-    """For one region on one shard. `doubts_room` returns whether the goal ROOM applies."""
+    """For one region on one shard."""
 
-    def __init__(self, occupancy: Occupancy, doubts_room: Callable[[], bool]) -> None:
-        self._occupancy, self._doubts_room = occupancy, doubts_room
+    def __init__(self, occupancy: Occupancy) -> None:
+        self._occupancy = occupancy
         self._met, self._turns, self._reserve = occupancy.met, occupancy.turns, occupancy.reserve
         self._keeps_exploring = self._turns.every_s < inf and not occupancy.shard.driver.opens_pages
         self._tries = Counter[Goal]()
         """The candidates for each goal since it was last met."""
         self._tried_at = dict.fromkeys(Goal, -inf)
         self._opened = 0
-        self._failed_at = dict.fromkeys(occupancy.clients, -inf)
         self._sought: set[str] = set()
         self._unrenewed: dict[Client, int] = {}
         """The canaries with the goal RENEW, each with the number of candidates that it has left."""
@@ -88,9 +85,6 @@ class Searches:
             if not self._unrenewed[candidate.client]:
                 del self._unrenewed[candidate.client]
 
-    def note_failure(self, client: Client, now: float) -> None:
-        self._failed_at[client] = now
-
     def note_met(self, goal: Goal) -> None:
         del self._tries[goal]
 
@@ -105,7 +99,7 @@ class Searches:
         if goal is Goal.EXPLORE and self._occupancy.census.has_enough is not None:
             due_at = max(self._met.sampled_at, self._tried_at[goal]) + NODE_SEARCH_S
             return now >= due_at or self._occupancy.drains.is_in_doubt
-        is_quick = goal in (Goal.ROOM, Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
+        is_quick = goal in (Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
         if is_quick or self.seeks_stopped(goal, now) or self._replaces_exploring(candidate):
             return True
         return now >= self._tried_at[goal] + TURN_S
@@ -126,7 +120,7 @@ class Searches:
         occupancy = self._occupancy
         if not occupancy.occupied():
             return False
-        if occupancy.census.has_enough is None or goal in (Goal.ROOM, Goal.ACCOUNT):
+        if occupancy.census.has_enough is None or goal is Goal.ACCOUNT:
             return True
         if goal is Goal.EXPLORE:
             return self._met.may_be_more or now >= max(self._met.sampled_at, self._tried_at[goal]) + SHIFT_S
@@ -138,10 +132,6 @@ class Searches:
     def candidates(self, now: float) -> Iterator[Candidate]:
         """Yield candidates for each goal that is not met, the most urgent first."""
         occupancy, occupied = self._occupancy, self._occupancy.occupied()
-        if self._doubts_room():
-            # After a failure another account tries, because the first may be pinned to a faulty node.
-            for client in sorted(occupancy.members, key=self._failed_at.__getitem__):
-                yield Candidate(Goal.ROOM, client, lambda _: False)
         attached = (one for one in occupancy.members if one.attached)
         steps = {one: occupancy.step(one) for one in sorted(attached, key=occupancy.arrived_at.__getitem__)}
         free = [one for one, step in steps.items() if step not in KEEPING]

@@ -101,8 +101,6 @@ class LedgerEntry(Struct, eq=False, gc=False):
     refused: bool = False
     is_refusal_excused: bool = False
     """The shard refused the canary that sent the heartbeat, and not the message."""
-    may_be_own: bool = False
-    """As in `Refused`."""
     answered_at: float | None = None
     answer: str = "no answer yet"
     is_send_tried: bool = False

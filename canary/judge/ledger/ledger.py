@@ -5,8 +5,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from math import inf
 
-from msgspec.structs import replace
-
 from canary.config import Heartbeats
 from canary.events import (
     ACCEPTED,
@@ -476,13 +474,11 @@ class Ledger:
                 self._answer(entry, fact.at, None, ACCEPTED)
             case Refused(_, at, reason, excused):
                 entry.refused, entry.is_refusal_excused = True, excused
-                entry.may_be_own = fact.may_be_own
                 entry.is_send_tried = entry.is_send_tried or excused
                 self._answer(entry, at, Kind.REJECTED, reason, fact.code)
                 self._excuse_routes(entry, at, Verdict.VOID if excused else Verdict.REJECTED, reason)
             case Unanswered(_, at, reason, bug):
                 entry.bug, entry.is_send_tried = bug, entry.is_send_tried or bug
-                entry.may_be_own = fact.may_be_own
                 self._answer(entry, at, Kind.UNACKED, reason, fact.code)
                 self._excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
             case Looked():
@@ -593,7 +589,7 @@ class Ledger:
             return
         heartbeat = entry.heartbeat
         trial = Trial(aspect, failed, route, heartbeat.due_at, at, labels, heartbeat.id, reason, code=code)
-        self._out.append(replace(trial, may_be_own=aspect is Aspect.SEND and entry.may_be_own))
+        self._out.append(trial)
 
     # --- excuses: why silence on a route proves nothing ------------------------------------------------------------
 

@@ -215,8 +215,7 @@ SESSIONS_ENDED = Instrument(
     MetricType.COUNTER,
     "",
     ("shard", "region", "violation"),
-    "Sessions lost, silent, or closed early at a connection limit. "
-    "`violation` is `yes` if the shard broke its own protocol.",
+    "Sessions that were lost or silent. `violation` is `yes` if the shard broke its own protocol.",
 )
 EVIDENCE = Instrument(
     "canary.evidence",

@@ -149,9 +149,8 @@ def test_the_verdict_begins_with_what_is_not_covered(nodes, line, names_nodes, h
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sessions_max", [10, 11, 12, 14])
-def test_a_check_does_not_fail_at_a_limit_that_its_added_canaries_reach(sessions_max):
-    assert check([GOOD] * 8, "min_nodes = 3", sessions_max=sessions_max).health is Health.HEALTHY
+def test_a_check_stays_below_a_limit_with_the_key():
+    assert check([GOOD] * 8, "min_nodes = 3\ncanaries = 3", sessions_max=10).health is Health.HEALTHY
 
 
 def test_a_check_sends_through_each_node_although_its_calls_are_in_step_with_round_robin():

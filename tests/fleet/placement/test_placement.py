@@ -125,7 +125,7 @@ async def test_renewals_that_are_due_together_follow_each_other(autojump_clock, 
     stage.clients = [Client(one, stage, stage.tell, None, Random(1), 180.0) for one in stage.plan.canaries]
     await stage.start(nursery)
     await trio.sleep(400)
-    assert stage.most_open == 3 + 2
+    assert stage.most_open == 3 + 1
 
 
 async def test_without_the_key_canaries_spread_once_a_second_node_has_shown(autojump_clock, nursery):

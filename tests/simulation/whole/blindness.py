@@ -17,8 +17,8 @@ STALLS = {"stalled", "unplugged", "clock wrong"}
 """The disruptions that may make an agent blind."""
 MOVES = {"pod replaced", "node added or removed", "shard added or removed"}
 """The disruptions that change the list of pods, so that canaries move."""
-GIVEN_BACK = ("closed this added test client", "closed its previous session early")
-"""The two ways in which canary frees a connection, which the manual states with their void heartbeats."""
+GIVEN_BACK = "closed this added test client"
+"""How canary frees a connection. The manual states that, with its void heartbeats."""
 VOID_S = 25.0
 """The time from a reason to its last void verdict: the deadline, the audit window and a period."""
 BLIND_S = 25.0
@@ -79,7 +79,7 @@ def void_with_reason(run: Run) -> Iterator[str]:
 def _is_by_giving_back(run: Run, reason: str, at: float) -> bool:
     """Return True if canary freed a connection after failures that a connection limit could cause."""
     recent = (use for use in run.site.service.record.calls if at - VOID_S <= use.at <= at)
-    return any(words in reason for words in GIVEN_BACK) and any(use.kinds for use in recent)
+    return GIVEN_BACK in reason and any(use.kinds for use in recent)
 
 
 def _has_reason(run: Run, from_at: float, until_at: float) -> bool:

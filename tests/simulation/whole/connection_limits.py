@@ -1,4 +1,4 @@
-"""Agents that start one after the other, and share a connection limit that their added clients can fill.
+"""Agents that start one after the other, and share a tight connection limit. `canaries` is set.
 
 The chat is healthy, and has one piece of routine work. So no alert may be sent.
 """
@@ -80,7 +80,7 @@ def draw_limited(seed: int) -> Limited:
 
 
 def draw_crowded(seed: int) -> Limited:
-    """Return the hardest kind: several agents that all want far more connections than the limit leaves."""
+    """Return the hardest kind: several agents, and far more nodes than they have clients."""
     random = Random(f"crowded {seed}")
     agents, nodes = random.choice([2, 3, 3]), random.choice([6, 8, 8])
     return Limited(
@@ -95,7 +95,7 @@ def draw_crowded(seed: int) -> Limited:
 
 
 def _options(seed: int, agents: int, nodes: int, policy: str) -> Options:
-    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3",))
+    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3", f"canaries = {MEMBERS}"))
     chosen = options(seed=seed, agents=agents, nodes=nodes, chat=chat, speedup=1, is_scheduled=True)
     return replace(chosen, period_s=2.0, renew_s=180.0)
 

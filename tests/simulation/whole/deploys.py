@@ -76,12 +76,15 @@ class Deploy:
 def draw_deploy(seed: int) -> Deploy:
     random = Random(f"deploy {seed}")
     policy, others = POLICIES[seed % len(POLICIES)], random.choice([0, 20, 200])
-    chat = ChatShape("balancer", policy=policy, others=others, keys=(f"min_nodes = {NODES}",))
-    agents = random.choice([1, 1, 2])
+    agents, limit = random.choice([1, 1, 2]), LIMITS[seed % len(LIMITS)]
+    keys = [f"min_nodes = {NODES}"]
+    if limit and agents > 1:  # as the manual asks
+        keys.append(f"canaries = {NODES}")
+    chat = ChatShape("balancer", policy=policy, others=others, keys=tuple(keys))
     times = {"period_s": random.choice([2.0, 5.0, 5.0]), "renew_s": 180.0, "poll_s": 8.0, "evaluate_s": 4.0}
     return Deploy(
         options(seed=seed, agents=agents, nodes=NODES, chat=chat, speedup=1, **times),
-        limit=LIMITS[seed % len(LIMITS)],
+        limit=limit,
         spare=agents * random.randint(3, 4),
         added=random.randint(1, 3),
         replaced=random.randint(1, 2),

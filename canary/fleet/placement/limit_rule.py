@@ -1,0 +1,123 @@
+"""The one reaction to a connection limit that the operator has not declared with `canaries`.
+
+If connections are refused or dropped soon after canary has added clients, it closes those, and adds none for
+a while. It excuses no failure, and remembers no limit.
+"""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+import trio
+
+from canary.events import (
+    UNKNOWN,
+    Detached,
+    ErrorClass,
+    ErrorCode,
+    Fact,
+    Refused,
+    Tried,
+    Unanswered,
+)
+from canary.events.fleet_memory import FleetMemory
+from canary.fleet.client import Client
+from canary.fleet.placement.needs import Needs
+from canary.fleet.reserve import Reserve, ReserveClient
+
+FAILURES = 3
+"""So many refusals or drops close the added clients. They are too few for a page."""
+
+RECENT_S = 60.0
+"""A client can have caused them for this long after it was added."""
+
+PAUSE_S = 600.0
+"""No client is added for this long afterwards."""
+
+
+class _Failure(NamedTuple):
+    at: float
+    node: str
+    reason: str
+    is_of_send: bool = False
+
+
+class LimitRule:
+    """For one shard behind one address. Pass each fact of its canaries to `observe`."""
+
+    def __init__(self, reserve: Reserve, needs: Needs, say: Callable[[str], None]) -> None:
+        self._reserve, self._needs, self._say = reserve, needs, say
+        self._failures: list[_Failure] = []
+
+    async def observe(self, client: Client, fact: Fact) -> None:
+        failure = self._failure_of(client, fact)
+        if failure is None:
+            return
+        added_at = self._reserve.added_since(failure.at - RECENT_S)
+        if not added_at:
+            return
+        counted_from = max(min(added_at.values()), failure.at - RECENT_S)
+        self._failures = [known for known in self._failures if known.at >= counted_from]
+        self._failures.append(failure)
+        if len(self._failures) >= FAILURES and not self._are_at_one_node():
+            await self._close([added for added in added_at if not self._shows_failure(added)])
+
+    def _failure_of(self, client: Client, fact: Fact) -> _Failure | None:
+        """Return the refusal or the drop that a fact reports, or None."""
+        match fact:
+            case Detached(attempt=Tried() as attempt):
+                return self._failure_of(client, attempt)
+            case Tried(is_unsent=False) if fact.error and _is_refusal(fact.code, fact.excused):
+                return _Failure(fact.at, fact.node, fact.error)
+            case Refused() if _is_refusal(fact.code, fact.excused):
+                return _Failure(fact.at, client.last_node, fact.reason, is_of_send=True)
+            case Unanswered() if _is_refusal(fact.code, fact.bug):  # HTTP 503 leaves a send unanswered
+                return _Failure(fact.at, client.last_node, fact.reason, is_of_send=True)
+            case Detached(is_silent=False) if _is_refusal(fact.code, fact.bug) and self._was_outermost(
+                client
+            ):
+                return _Failure(fact.at, client.last_node, fact.reason)
+        return None
+
+    def _was_outermost(self, client: Client) -> bool:
+        """Return True if it had the oldest or the newest session. A limit drops those, and a deploy any."""
+        opened_at = [other.opened_at for other in self._reserve.connected]
+        return not opened_at or not min(opened_at) < client.opened_at < max(opened_at)
+
+    def _are_at_one_node(self) -> bool:
+        nodes = {failure.node for failure in self._failures}
+        return len(nodes) == 1 and UNKNOWN not in nodes
+
+    def _shows_failure(self, client: Client) -> bool:
+        """Return True if closing this client could hide a failure of its node."""
+        refusing_sends = {failure.node for failure in self._failures if failure.is_of_send}
+        return refusing_sends == {client.node} or self._needs.shows_failure(client.canary.name)
+
+    async def _close(self, clients: list[ReserveClient]) -> None:
+        if not clients:
+            return
+        self._reserve.pause_until(trio.current_time() + PAUSE_S)
+        self._say(
+            f"canary: {self._reserve.shard} may limit the connections of an address or account: "
+            f"{self._failures[-1].reason}. Canary closes the {len(clients)} test clients that it has just "
+            f"added, and adds none for {PAUSE_S / 60:.0f} minutes. If there is such a limit, set `canaries`."
+        )
+        for client in clients:
+            await client.dismiss()
+
+
+def _is_refusal(code: ErrorCode | None, is_excused: bool) -> bool:
+    """Return True for an error that a limit can cause. Many proxies answer HTTP 429 at their limit."""
+    error_class = code.error_class if code else None
+    if error_class is ErrorClass.RATE_LIMIT:
+        return True
+    return not is_excused and error_class is not ErrorClass.TIMEOUT
+
+
+def report_stored_limit(memory: FleetMemory, reserve: Reserve, say: Callable[[str], None]) -> None:
+    """Log the limit that version 0.6.0 has stored for this shard, and remove it."""
+    if memory.connection_limits.pop(reserve.shard, None) is not None:
+        say(
+            f"canary: an earlier version found that {reserve.shard} limits connections. Canary no longer "
+            f"remembers that. If it is still true, set `canaries = {len(reserve.planned)}` in "
+            f"[shards.{reserve.shard}]."
+        )
