@@ -54,8 +54,12 @@ SPOT_DEADLINE_S = 10.0
 VISIT_ROUND_S = 210.0
 """In this time each spare user of a shard visits a canary once. The rest of five minutes is for proving that it fails."""
 
-NODE_SEARCH_S = 10.0
-"""Behind a load balancer, each region opens a session this often to look for new nodes."""
+CONNECT_MIN_S, NODE_SEARCH_MAX_S = 4.0, 10.0
+"""By default, two tests of connecting are at least the first time apart. Where they also look for the nodes
+behind a load balancer, they are at most the second time apart."""
+
+CONNECT_SHARE = 0.25
+"""The calls of these tests for each heartbeat. Where they look for nodes, it is twice as many."""
 
 ROUND_CALLS = 15
 """The most calls that count against a prober's rate limit in one round of all functions."""
@@ -232,6 +236,27 @@ def make_plan(
             one for shard in config.shards for one in reserve_of(shard, members, shard.canaries_max)
         ),
     )
+
+
+def connect_every_s(config: Config, shard: Shard) -> float:
+    """Return the time between two regular tests of connecting from one region, or inf if there are none."""
+    if shard.connect_every_s:
+        return shard.connect_every_s
+    if shard.driver.opens_pages or not config.heartbeat.extra_traffic:
+        return inf
+    heartbeats_per_s = len(shard.entries) / config.heartbeat.of(shard.name).period_s
+    every_s = calls_to_connect(shard) / (CONNECT_SHARE * heartbeats_per_s)
+    if shard.expects_several_nodes and not shard.address_per_node and not shard.entries[0].node:
+        every_s = min(every_s / 2, NODE_SEARCH_MAX_S)
+    return max(every_s, CONNECT_MIN_S)
+
+
+def calls_to_connect(shard: Shard) -> int:
+    """Return the calls with which a member connects and subscribes."""
+    channels = len(shard.channels)
+    if channels <= 2:  # the two channels of the default get one each in every driver
+        return 1 + channels
+    return 1 + ceil(channels / shard.driver.limits.channels_per_call)
 
 
 def routes_between(senders: Sequence[Canary], receivers: Sequence[Canary]) -> tuple[Route, ...]:

@@ -7,13 +7,13 @@ Behind a load balancer it assumes `min_nodes` nodes, except for the most connect
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from math import ceil, inf
+from math import inf
 from random import Random
 from typing import NamedTuple
 
 from canary.config import Config, Shard
 from canary.config.records import ShardTiming
-from canary.plan import MONTH_S, NODE_SEARCH_S, VISIT_ROUND_S, Load, Plan, make_plan
+from canary.plan import MONTH_S, VISIT_ROUND_S, Load, Plan, calls_to_connect, connect_every_s, make_plan
 from canary.probe_plan import probe_users
 
 HEARTBEAT_PERIODS_S = (*range(1, 11), 12, 15, 20, 30, 45, 60)
@@ -78,8 +78,8 @@ def _usage(plan: Plan, load: Load) -> Usage:
     probe_messages = sum(group.messages * MONTH_S / group.function.period_s for group in groups)
     heartbeats = load.messages_per_month
     lookups = load.live_per_client_per_s * MONTH_S / timing.audit_each * len(shard.driver.oracles)
-    renewals = (load.users + load.receivers * _subscriptions(shard)) * MONTH_S / timing.renew_s
-    visits = load.spare_users * (1 + _subscriptions(shard)) * MONTH_S / VISIT_ROUND_S
+    renewals = (load.outsiders + load.receivers * calls_to_connect(shard)) * MONTH_S / timing.renew_s
+    visits = load.spare_users * calls_to_connect(shard) * MONTH_S / VISIT_ROUND_S
     # The agents of all regions share the spare users, so only the one at home counts them.
     is_home = any(canary.shard == shard.name and plan.is_at_home(canary) for canary in plan.canaries)
     spare_users = load.spare_users if is_home else 0
@@ -93,23 +93,23 @@ def _usage(plan: Plan, load: Load) -> Usage:
         connections_max=load.connections_max + 2 * reserve + probers,
         messages=round(heartbeats + probe_messages),
         stored_messages=round(heartbeats * kept_share + kept_probe_messages),
-        calls=round(heartbeats + lookups + renewals + _search_calls(plan, shard) + visits + probe_calls),
+        calls=round(
+            heartbeats
+            + lookups
+            + renewals
+            + _connect_tests(plan, load) * calls_to_connect(shard)
+            + visits
+            + probe_calls
+        ),
         probe_calls=round(probe_calls),
     )
 
 
-def _search_calls(plan: Plan, shard: Shard) -> float:
-    """Return the calls of the sessions that look for nodes. They include the renewals of the reserve."""
-    if not shard.expects_several_nodes or shard.driver.opens_pages or not plan.config.heartbeat.extra_traffic:
-        return 0.0
-    regions = {one.region for one in plan.canaries if one.shard == shard.name and one.is_balanced}
-    return len(regions) * (1 + _subscriptions(shard)) * MONTH_S / NODE_SEARCH_S
-
-
-def _subscriptions(shard: Shard) -> int:
-    # The calls with which a new session subscribes. The two channels of the default get one each in every driver.
-    channels = len(shard.channels)
-    return channels if channels <= 2 else ceil(channels / shard.driver.limits.channels_per_call)
+def _connect_tests(plan: Plan, load: Load) -> float:
+    """Return the regular tests of connecting in a month. Each renewal of a member takes the place of one."""
+    regions = {canary.region for canary in plan.canaries if canary.shard == load.shard}
+    tests = len(regions) * MONTH_S / connect_every_s(plan.config, plan.config.shard(load.shard))
+    return max(tests - load.receivers * MONTH_S / plan.config.heartbeat.of(load.shard).renew_s, 0.0)
 
 
 def periods_within(config: Config, calls_max: int) -> Periods:

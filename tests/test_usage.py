@@ -48,7 +48,7 @@ def test_the_estimate_is_within_a_twentieth_of_the_calls_that_a_fleet_makes(monk
     assert calls["made"] == pytest.approx(usage.calls * lasted_s / MONTH_S, rel=0.05)
 
 
-def test_the_estimate_has_the_users_of_further_nodes_and_the_search_for_nodes():
+def test_the_estimate_has_the_users_of_further_nodes():
     one, ten, limited = (
         usage_of([make_plan(one_address(lines), Random(0))])[0]
         for lines in ("min_nodes = 1", "min_nodes = 10", "min_nodes = 10\ncanaries = 3")
@@ -56,7 +56,26 @@ def test_the_estimate_has_the_users_of_further_nodes_and_the_search_for_nodes():
     assert (ten.users, limited.users) == (one.users + 7, one.users)
     assert ten.connections_max == one.connections_max + 2 * 17
     assert ten.messages == one.messages
-    assert ten.calls == one.calls + 3 * MONTH_S / 10  # a session with two channels in every 10 s
+    assert ten.calls == one.calls
+
+
+@pytest.mark.parametrize(
+    ("lines", "every_s", "renew_s"),
+    [
+        ("", 4, 180),
+        ('period = "2s"', 8, 180),
+        ('period = "2s"\nmin_nodes = 3', 4, 180),
+        ('period = "60s"\nmin_nodes = 3', 10, 600),
+    ],
+)
+def test_the_estimate_has_the_tests_of_connecting(lines, every_s, renew_s):
+    usual, rare = (
+        usage_of([make_plan(one_address(keys), Random(0))])[0]
+        for keys in (lines, f'{lines}\nconnect_every = "30d"')
+    )
+    assert usual.calls - rare.calls == 3 * (
+        MONTH_S / every_s - 3 * MONTH_S / renew_s
+    )  # a session has two channels
 
 
 def written(place, *options, init=INIT):
@@ -86,7 +105,7 @@ def test_init_exceeds_the_smallest_plan_if_asked_and_config_warns_of_it(tmp_path
 
 def test_init_and_config_mention_no_plan_for_other_addresses(tmp_path):
     said, usage = written(tmp_path, "--functions", "text")
-    assert 6_000_000 < usage["calls"] < 6_200_000
+    assert 6_800_000 < usage["calls"] < 7_000_000
     assert usage["stored_messages"] == usage["messages"] / 30
     assert "plan" not in said
 

@@ -92,8 +92,8 @@ CHANNEL_CHARS = 64
 
 NODES_MAX = 100
 
-LISTED_NODES_MAX = 200
-"""The most entries of `nodes`. The routes grow with their square, and alerts and metrics name no more."""
+LISTED_NODES_MAX = 500
+"""The most entries of `nodes`. The routes grow with their square."""
 
 OCCUPIED_MAX = 20
 """Without `canaries`, up to so many nodes behind a `url` have a canary each."""
@@ -402,17 +402,13 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         node_from=read_node_from(table, driver),
         sticky_cookies=read_sticky_cookies(table),
         source_addresses=read_source_addresses(table),
+        connect_every_s=table.duration("connect_every", None) if table.has("connect_every") else 0.0,
         canaries_max=OCCUPIED_MAX if table.has("url") and not table.has("canaries") else 0,
         ip_version=read_ip_version(table),
     )
     shard = with_browser_keys(shard, table)
     check_balancing(table, shard)
-    if shard.keep_heartbeats_s and not driver.removes_heartbeats:
-        remedy = f". To have them deleted: {driver.clean_up}" if driver.clean_up else ""
-        problem = (
-            f"the driver `{driver.name}` cannot delete the heartbeats of this shard; remove this key{remedy}"
-        )
-        table.problem("keep_heartbeats", problem)
+    _check_removal(table, shard)
     if shard.users and driver.users_gap:
         table.problem(
             "users",
@@ -431,6 +427,16 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         table.problem("channel", f'must read `type:id`, such as "canary:heartbeats", with {most}')
     table.close()
     return shard
+
+
+def _check_removal(table: "Table", shard: Shard) -> None:
+    driver = shard.driver
+    if shard.keep_heartbeats_s and not driver.removes_heartbeats:
+        remedy = f". To have them deleted: {driver.clean_up}" if driver.clean_up else ""
+        problem = (
+            f"the driver `{driver.name}` cannot delete the heartbeats of this shard; remove this key{remedy}"
+        )
+        table.problem("keep_heartbeats", problem)
 
 
 def _option(table: "Table", option: Option) -> str:

@@ -213,7 +213,7 @@ class Shard:
     """The test clients' own channel, as `type:id`. Their further channels have the suffixes `-2`, `-3` and so
     on."""
     entries: tuple[Entry, ...]
-    """The nodes of the shard, by name, with their addresses: at most 200. Deliveries are measured between
+    """The nodes of the shard, by name, with their addresses: at most 500. Deliveries are measured between
     every ordered pair of nodes."""
     token_command: tuple[str, ...] = ()
     """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the user whose id
@@ -278,6 +278,9 @@ class Shard:
     send nothing."""
     canaries_max: int = 0
     """With `url` and without `canaries`: the number up to which each further node gets a canary."""
+    connect_every_s: float = 0.0
+    """The interval at which each region opens a short session, to test whether clients can connect and to
+    find nodes. Without this key it follows from `period`, and is at least 4 s; `canary config` prints it."""
     ip_version: int = 0
     """With `address_per_node`: 4 or 6, if the nodes have addresses of both versions and the chat listens on
     only one."""

@@ -34,6 +34,13 @@ class ConnectionLimit(Struct, frozen=True):
     """True if too few connections are free even without added test clients."""
 
 
+class Refusals(Struct, frozen=True):
+    """The failed attempts to connect at one place that had raised no alarm when a run ended."""
+
+    first_wall: float
+    number: int
+
+
 class Retest(Struct):
     """What it takes to end a failure that outlasts a run."""
 
@@ -113,3 +120,5 @@ class FleetMemory(Struct):
     """The reserve canaries in service."""
     connection_limits: dict[str, ConnectionLimit] = {}
     """By shard."""
+    refusals: dict[str, dict[str, Refusals]] = {}
+    """By shard, and by the node behind a load balancer. `unknown` stands for the whole shard."""

@@ -152,6 +152,10 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """True if it may have gone on after its last failed test, because the agent stalled then."""
     measured: tuple[ShardResults, ...] = ()
     """The test results that alerts show. Empty in `parts`, and in records of earlier versions."""
+    sessions: int = 0
+    """How many sessions the test clients hold on its shards."""
+    vacant_nodes: Rate = Rate(0, 0)
+    """Of the known nodes of its shards, how many have no test client now. Its total is 0 if each has one."""
 
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:

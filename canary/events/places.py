@@ -45,6 +45,9 @@ class NodesReached(Struct, frozen=True, gc=False):
     """The periods between two heartbeats through one node. Above 1 while the reserve shares the sends."""
     is_searching: bool = False
     """True at the start, while heartbeats of other agents may arrive and the nodes are not known yet."""
+    known: int = 0
+    vacant: int = 0
+    """Of the `known` nodes, so many have no test client now. Both are 0 if each has one."""
 
     @property
     def shortage(self) -> NodeCoverage | None:

@@ -178,6 +178,8 @@ class Trial(Struct, frozen=True, gc=False):
     """True if the node that failed this call has failed more calls in a row than chance explains."""
     may_be_own: bool = False
     """Obsolete, and always False."""
+    is_slow: bool = False
+    """True for a read that has worked within its timeout, and fails because it took unusually long."""
 
 
 class Flag(Word):

@@ -20,7 +20,6 @@ from canary.drivers import (
     DirectSession,
     Driver,
     DriverError,
-    LoginHeld,
     OwnFault,
     Part,
     Receipt,
@@ -101,6 +100,10 @@ class Placer(Protocol):
         """Take a fact about a canary's sessions or sends, after the judge has got it."""
         ...
 
+    def note_session(self, client: "Client", node: str) -> None:
+        """Record a session that has just opened, whether or not it will be used."""
+        ...
+
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
         """Return whether the canary uses a session that has just opened. If `is_forced`, it has no choice."""
         ...
@@ -160,8 +163,7 @@ class Client:
         self.placer: Placer | None = None
         """Without one, every new session is accepted."""
         self._must_move = self._is_closed_in_order = False
-        self._tell_judge = tell
-        self._admit = admit
+        self._tell_judge, self._admit = tell, admit
         self._seed = random.random()
         self._renew_s = renew_s
         self._violation_at = -inf
@@ -170,8 +172,7 @@ class Client:
         self._in_flight = in_flight or InFlight(0.0, 0.0)
         self._bugs = bugs or BugReporter()
         self._receive = receive
-        self._history = history
-        self._reader = reader
+        self._history, self._reader = history, reader
         self._current: OpenSession | None = None
         """The newest session. A session that it replaced may still be read."""
         self._replaced_count = 0
@@ -287,9 +288,9 @@ class Client:
         if self.is_serving:
             self._connect(sessions)
 
-    def _connect(self, sessions: trio.Nursery, is_for_alert: bool = False) -> None:
+    def _connect(self, sessions: trio.Nursery, is_test: bool = False) -> None:
         self.is_connecting = True
-        sessions.start_soon(self._keep_connected, sessions, is_for_alert, name=self.canary.name)
+        sessions.start_soon(self._keep_connected, sessions, is_test, name=self.canary.name)
 
     def renew_if_due(self, sessions: trio.Nursery) -> float:
         """Begin to replace the session if its renewal is due. Return when to call this method again."""
@@ -327,16 +328,12 @@ class Client:
             return True
         return False
 
-    def connect_for_alert(self, permits: Callable[[float], bool]) -> bool:
-        """As `connect_beside`, if the placer has room."""
-        return (self.placer is None or self.placer.has_room()) and self.connect_beside(permits)
-
     def connect_beside(self, permits: Callable[[float], bool] = lambda _: True) -> bool:
-        """As `renew_early`, but the new session is closed at once, and its result raises no alarm."""
+        """As `renew_early`, but the new session is closed at once, so it needs no preparation."""
         now = trio.current_time()
         is_idle = self.attached and not self.has_two_sessions and now < self._renew_at - self._overlap_max_s
         if is_idle and not self.has_no_way_back and self._sessions is not None and permits(now):
-            self._connect(self._sessions, is_for_alert=True)
+            self._connect(self._sessions, is_test=True)
             return True
         return False
 
@@ -362,15 +359,15 @@ class Client:
         elif self._current is not None and not self.is_connecting and self._sessions is not None:
             self._connect(self._sessions)
 
-    async def _keep_connected(self, sessions: trio.Nursery, is_for_alert: bool) -> None:
+    async def _keep_connected(self, sessions: trio.Nursery, is_test: bool) -> None:
         # Opens a session and reads it, again and again, until another task does that after a renewal. There is one task for each
         # session and none for each canary, because a task takes 5 kB of memory.
         failures = 0
         while True:
             opened_at = inf
             with isolated(PART) as attempt:
-                opened_at = await self._run_session(sessions, is_for_alert)
-            is_for_alert = False
+                opened_at = await self._run_session(sessions, is_test)
+            is_test = False
             if attempt.failed and self._current is None:
                 # The judge may not have received the end of the session.
                 await keep_running(PART, self._report_bug)
@@ -427,7 +424,7 @@ class Client:
 
     # --- one session -----------------------------------------------------------------------------------------------
 
-    async def _run_session(self, sessions: trio.Nursery, is_for_alert: bool) -> float:
+    async def _run_session(self, sessions: trio.Nursery, is_test: bool) -> float:
         # Opens a session and reads it until it ends or is released. Returns the time at which it was open, or infinity.
         opened = failure = None
         is_declined = False
@@ -440,7 +437,7 @@ class Client:
                     attempt.end(node=session.node)
                     is_renewal = self._current is not None
                     # No `await` before a declined session closes: drivers send over their newest one.
-                    is_declined = (is_for_alert and self.attached) or not self._accepts(user, session.node)
+                    is_declined = not self._accepts(user, session.node, is_test)
                     if not is_declined:
                         self._use(user)
                         opened = self._make_current(as_direct(session), sessions)
@@ -454,13 +451,13 @@ class Client:
         if is_declined:
             self.is_connecting = False
             if self.is_serving:
-                await self._tell(self._tried(watch.began_at, is_for_alert, session.node))
+                await self._tell(self._tried(watch.began_at, session.node))
         elif failure is not None and opened is None:
             node = attempt.answering_node(failure)
             try:
                 if not isinstance(failure, OWN_MATTERS):
                     attempt.end(str(failure), node)
-                await self._report_failed_attempt(failure, watch.began_at, is_for_alert, node)
+                await self._report_failed_attempt(failure, watch.began_at, node)
             finally:
                 self.is_connecting = False
         elif failure is not None and opened is not None and not is_end_reported:
@@ -473,7 +470,12 @@ class Client:
         failure = None  # its traceback refers to this frame, so both would wait for a garbage collection
         return opened_at
 
-    def _accepts(self, user: Canary, node: str) -> bool:
+    def _accepts(self, user: Canary, node: str, is_test: bool) -> bool:
+        if self.placer is not None:
+            with isolated(PART):
+                self.placer.note_session(self, node)
+        if is_test and self.attached:
+            return False
         is_change = self._must_move or user.name != self.user.name
         is_forced = self.is_serving and (is_change or not self.attached or self.has_no_way_back)
         self._must_move = False
@@ -481,19 +483,17 @@ class Client:
             return self.placer is None or self.placer.accepts(self, node, is_forced)
         return True
 
-    def _tried(self, began_at: float, is_for_alert: bool, node: str) -> Tried:
+    def _tried(self, began_at: float, node: str) -> Tried:
         now = trio.current_time()
-        return Tried(self.canary.name, Aspect.CONNECT, began_at, now, is_for_alert=is_for_alert, node=node)
+        return Tried(self.canary.name, Aspect.CONNECT, began_at, now, node=node)
 
-    async def _report_failed_attempt(
-        self, failure: DriverError, began_at: float, is_for_alert: bool, node: str
-    ) -> None:
+    async def _report_failed_attempt(self, failure: DriverError, began_at: float, node: str) -> None:
         is_own = isinstance(failure, OWN_MATTERS)
         if isinstance(failure, OwnFault):
             # A proxy's fault is not admitted while sessions work, and is no fault of the chat either.
             is_own = await self._admit(failure) or failure.part is Part.PROXY
         call = structs.replace(
-            self._tried(began_at, is_for_alert, node),
+            self._tried(began_at, node),
             error=str(failure),
             excused=is_own,
             code=code_of(failure),
@@ -503,18 +503,6 @@ class Client:
             await self.leave(failure, call)
         else:
             await self._tell(call)
-            if isinstance(failure, LoginHeld) and self._sessions is not None and not is_for_alert:
-                due_at = call.at + max(failure.again_s, BACKOFF_MAX_S)
-                self._sessions.start_soon(self._repeat_renewal, due_at)
-
-    async def _repeat_renewal(self, due_at: float) -> None:
-        # Only a second attempt shows whether a limit locks users out, and the regular one is minutes away.
-        if due_at < self._renew_at:
-            session, self._early_until = self._current, max(self._early_until, due_at + EARLY_SERIES_S)
-            await trio.sleep_until(due_at)
-            if self._current is session:
-                with isolated(PART):
-                    self.renew_early()
 
     def _use(self, user: Canary) -> None:
         if user is not self.user and self.canary.sends:

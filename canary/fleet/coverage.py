@@ -11,16 +11,20 @@ from math import inf
 import trio
 from msgspec import structs
 
+from canary.config import Shard
 from canary.events import (
     UNKNOWN,
     Acked,
+    Attached,
     EventHandlers,
     Labels,
     Live,
     Looked,
     NodesReached,
     Outcome,
+    ProbeFact,
     Route,
+    Tried,
     sender_of,
 )
 from canary.fleet.nodes import Following
@@ -75,6 +79,7 @@ class Coverage:
         )
         if self._met_by:
             handlers[Acked] = handlers[Looked] = self._note_answer
+            handlers[Tried] = self._note_failed_read
         return [handlers] if self._crossings else []
 
     async def announce(self) -> None:
@@ -126,7 +131,17 @@ class Coverage:
             nodes = () if census.has_enough is None or met.are_false else census.nodes
             untested = crossings.untested(met.nodes(now), after_at, met.accept_sends)
         stretch = self._reserves[name].stretch if name in self._reserves else 1.0
-        return NodesReached(name, 0.0, nodes, shard.min_nodes, untested, met.are_false, stretch)
+        reached = NodesReached(name, 0.0, nodes, shard.min_nodes, untested, met.are_false, stretch)
+        known, vacant = self._vacancy(shard)
+        return structs.replace(reached, known=known, vacant=vacant) if vacant > 0 else reached
+
+    def _vacancy(self, shard: Shard) -> tuple[int, int]:
+        """Return how many nodes are known, and how many of them have no canary."""
+        if not shard.address_per_node:
+            return self._placements.vacancy(shard.name)
+        # The canary of a pod that is down has no session, but tests that pod.
+        reserve, pods = self._reserves.get(shard.name), len(self._following.listed_nodes(shard.name))
+        return pods, pods - len(shard.entries) - (reserve.serving if reserve else 0)
 
     def _note_deliveries(self, batch: Deliveries) -> None:
         if crossings := self._crossings.get(batch.arrivals.heartbeat.shard):
@@ -147,3 +162,20 @@ class Coverage:
         canary = answer.asker if isinstance(answer, Looked) else sender_of(answer.heartbeat)
         if answer.node not in ("", UNKNOWN) and (met := self._met_by.get(canary)):
             met.note_answer(answer.node, answer.at, is_of_send=isinstance(answer, Acked))
+
+    def _note_failed_read(self, call: Tried) -> None:
+        met = self._met_by.get(call.canary)
+        if met and call.oracle and call.error and call.node != UNKNOWN:
+            met.note_answer(call.node, call.at, is_of_send=False)
+
+    def note_probe(self, shard: str, probe: ProbeFact) -> None:
+        """Count the node that a probe has reached behind a load balancer as found."""
+        fact, met = probe.fact, self._placements.met[shard]
+        if met not in self._met_by.values() or not isinstance(fact, Attached | Acked):
+            return
+        if fact.node in ("", UNKNOWN):
+            return
+        if isinstance(fact, Attached):
+            met.note_probe(fact.node, fact.at)
+        else:
+            met.note_answer(fact.node, fact.at, is_of_send=True)

@@ -9,6 +9,20 @@ ALONE_MAX = 3
 """If so many canaries are refused one by one, the secret is probably wrong. Further attempts could get this machine banned."""
 
 
+async def prepare_through_another_node(
+    prepare: Callable[[Sequence[Canary]], Awaitable[DriverError | None]], canaries: Sequence[Canary]
+) -> bool:
+    """Repeat a refused preparation behind a load balancer, and return True if that works.
+
+    Each attempt begins with another canary, because a driver pauses the account that a node has refused.
+    """
+    members = [canary for canary in canaries if canary.member]
+    for first in (members[1:] + members[:1])[:ALONE_MAX]:
+        if await prepare([first, *(canary for canary in canaries if canary is not first)]) is None:
+            return True
+    return False
+
+
 async def prepare_a_part(
     prepare: Callable[[Sequence[Canary]], Awaitable[DriverError | None]], canaries: Sequence[Canary]
 ) -> list[Canary]:

@@ -89,7 +89,7 @@ class ReserveClient(Client):
             await cast(FurtherUsers, self.driver).add_users([self.canary], self.reserve.creator)
             self._has_account = True
 
-    async def _run_session(self, sessions: trio.Nursery, is_for_alert: bool) -> float:
+    async def _run_session(self, sessions: trio.Nursery, is_test: bool) -> float:
         try:
             await self._add_account()
         except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent
@@ -97,7 +97,7 @@ class ReserveClient(Client):
             self.is_connecting = False
         if not self._has_account:
             return inf
-        opened_at = await super()._run_session(sessions, is_for_alert)
+        opened_at = await super()._run_session(sessions, is_test)
         if self.is_idle:
             await cast(FurtherUsers, self.driver).close_user(self.canary)
         return opened_at

@@ -31,6 +31,7 @@ from canary.events import (
     Heartbeat,
     HeartbeatId,
     Operation,
+    ProbeFact,
     Resumed,
     SearchDue,
     Sent,
@@ -54,7 +55,7 @@ from canary.fleet.paths import keep_measuring_paths
 from canary.fleet.placement.limit_rule import LimitRule, report_stored_limit
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.placements import Placements
-from canary.fleet.preparation import prepare_a_part
+from canary.fleet.preparation import prepare_a_part, prepare_through_another_node
 from canary.fleet.probes import Probing
 from canary.fleet.probes.chat import ProbedChat
 from canary.fleet.probes.probe import Reporter
@@ -196,7 +197,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     ]
     planned = clients[: len(fleet.plan.canaries)]
     extra, needs = ExtraTraffic(fleet.plan, clients), Needs(fleet.plan, fleet.watch.trails)
-    placements, coverage = _place(fleet, clients, following, needs, put)
+    placements, coverage = _place(fleet, clients, following, needs, extra.budgets, put)
     following.start(nursery, clients, put)
     if fleet.beats is None and fleet.plan.probe_rounds is None:  # a spot check and a gate send no alert
         outputs.append(RowTests(fleet.plan.config, planned, extra.budgets, put, bugs, nursery).handlers)
@@ -210,16 +211,16 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
         nursery.start_soon(_auditor_of(fleet, shard, extra, clock), driver, here, due, put, bugs, search)
         prepare = partial(_prepare_shard, fleet, shard, here, control, bugs, nursery)
         nursery.start_soon(_start_shard, fleet, here, prepare, nursery)
-    probes = _probes_of(fleet, clients, facts, control, bugs, extra.budgets, placements)
+    probes = _probes_of(fleet, clients, facts, control, bugs, extra.budgets, placements, coverage)
     nursery.start_soon(probes.listen)
-    outputs += [probes.handlers, extra.handlers, needs.handlers, *coverage.outputs]
+    outputs += [probes.handlers, extra.handlers, needs.handlers, placements.handlers, *coverage.outputs]
     clocks, tolerated_s = Clocks(fleet.network), config.detection.tolerated_latency_s
     rest = tolerated_s, fleet.essential_outputs, _trace_choice(fleet.plan)
     judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, *rest)
     await _start_judging(fleet, judging, control, put, nursery)
     await coverage.announce()
     await _wait_for_sessions(fleet, planned, following)
-    await placements.start(nursery, extra.budgets, Random(fleet.epoch))
+    await placements.start(nursery, Random(fleet.epoch))
     coverage.start(nursery)
     async with probes.running(nursery, fleet.stop):
         await _send_heartbeats(fleet, planned, coverage)
@@ -247,7 +248,12 @@ def _usable_reserve(fleet: Fleet) -> tuple[Canary, ...]:
 
 
 def _place(
-    fleet: Fleet, clients: Sequence[Client], following: Following, needs: Needs, put: ReportFact
+    fleet: Fleet,
+    clients: Sequence[Client],
+    following: Following,
+    needs: Needs,
+    budgets: Mapping[str, Budget],
+    put: ReportFact,
 ) -> tuple[Placements, Coverage]:
     plan, is_check = fleet.plan, fleet.beats is not None
     is_gate = plan.probe_rounds is not None and not is_check
@@ -261,7 +267,15 @@ def _place(
         if not plan.config.shard(shard).address_per_node:
             limit_rules[shard] = LimitRule(reserve, needs, fleet.say)
     placements = Placements(
-        plan, clients, needs, reserves, limit_rules, is_check=is_check, keeps_sessions=fleet.keeps_sessions
+        plan,
+        clients,
+        needs,
+        reserves,
+        limit_rules,
+        budgets,
+        fleet.watch.is_connect_in_doubt,
+        is_check=is_check,
+        keeps_sessions=fleet.keeps_sessions,
     )
     return placements, Coverage(plan, placements, following, reserves, put)
 
@@ -311,7 +325,12 @@ def _probes_of(
     bugs: BugReporter,
     budgets: Mapping[str, Budget],
     placements: Placements,
+    coverage: Coverage,
 ) -> Probing:
+    def report(shard: str, fact: ProbeFact) -> None:
+        coverage.note_probe(shard, fact)
+        facts.put_probe(fact)
+
     def is_up(shard: str) -> bool:
         return any(client.attached for client in clients if client.canary.shard == shard)
 
@@ -327,7 +346,9 @@ def _probes_of(
     )
     reporters = {
         shard: Reporter(
-            ProbedChat(cast(ProbeDriver, driver), control.admit, bugs), facts.put_probe, fleet.wall_offset_s
+            ProbedChat(cast(ProbeDriver, driver), control.admit, bugs),
+            partial(report, shard),
+            fleet.wall_offset_s,
         )
         for shard, driver in fleet.drivers.items()
     }
@@ -377,11 +398,19 @@ async def _prepare_shard(
         while refused and await prepare([*accepted, *refused]):  # noqa: ASYNC110 - only a new attempt shows a change of the chat
             await trio.sleep(PARTS_EVERY_S)
 
+    is_balanced = canaries[0].is_balanced and fleet.plan.config.shard(shard).expects_several_nodes
     parts_at = -inf if fleet.beats is None else inf  # a spot check ends with the error and its remedy
     for failures in count(1):
         if (failure := await prepare(canaries)) is None:
             return
         is_refused = isinstance(failure, AttachError) and not isinstance(failure, Unreachable)
+        if (
+            is_refused
+            and failures == 1
+            and is_balanced
+            and await prepare_through_another_node(prepare, canaries)
+        ):
+            return
         if is_refused and trio.current_time() >= parts_at:
             if accepted := await prepare_a_part(prepare, canaries):
                 fleet.say(f"canary: a part of shard {shard} fails, and the rest is tested: {failure}")

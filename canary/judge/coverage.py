@@ -117,6 +117,13 @@ def gap_text(gap: NodeCoverage) -> str:
     return f"Only {len(gap.nodes)} of at least {gap.min_nodes} nodes of {gap.shard} are tested: {names}."
 
 
+def vacancy_text(vacant: int, known: int) -> str:
+    """Return a sentence on the nodes without a canary, or an empty text if there are none."""
+    if not vacant:
+        return ""
+    return f"Not tested now: {vacant} of {known} known nodes, for lack of a test client there."
+
+
 def remedy_text(gap: NodeCoverage) -> str:
     if gap.untested:
         return "If that lasts without an alert, check that they get new connections. Raise `canaries` if set."

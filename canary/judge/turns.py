@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from math import ceil, inf, log
 
 from canary.config import Config, Shard
-from canary.plan import NODE_SEARCH_S
+from canary.plan import connect_every_s
 
 TURN_S = 10.0
 """The shortest time between two turns of a shard and region. Each opens a session, and may need a login."""
@@ -105,7 +105,7 @@ def avoided_min_s(renew_s: float, nodes: int) -> float:
 def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     """Return the time within which canary leaves one of so many named nodes that is drained and healthy."""
     turns = turns_of(config, shard)
-    slow_s, quick_s, move_s = NODE_SEARCH_S + STEP_S, QUICK_S, MOVE_S
+    slow_s, quick_s, move_s = connect_every_s(config, shard) + STEP_S, QUICK_S, MOVE_S
     if turns.every_s == inf:  # there are only the regular renewals
         renew_s = shard.driver.renew_s or config.heartbeat.of(shard.name).renew_s
         slow_s = quick_s = renew_s / _moving_canaries(shard)

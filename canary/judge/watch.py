@@ -1,4 +1,4 @@
-"""The judge of one agent: joins ledger, pager, probes, the owner of incidents, availability, early renewals, remote senders and the check for a blind agent.
+"""The judge of one agent: joins ledger, pager, probes, the owner of incidents and the other parts.
 
 Pass each fact to `observe`, and call `advance` at `next_deadline`. Both return the findings that follow.
 
@@ -33,6 +33,7 @@ from canary.events import (
     NodesReached,
     PathMeasured,
     ProbeFact,
+    Rate,
     Received,
     Route,
     SearchDue,
@@ -65,7 +66,6 @@ from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
 from canary.judge.probes import ProbeWatch
 from canary.judge.probes.budget import detection_of_text
-from canary.judge.renewals import EarlyRenewals
 from canary.judge.roster import Roster
 from canary.judge.too_few_nodes import TooFewNodes
 from canary.judge.users import UserWatch
@@ -110,6 +110,7 @@ class Watch:
         canaries = tuple(canaries)
         planned = tuple(one for one in canaries if not one.is_reserve)
         self._roster = Roster(canaries, remote_senders)
+        self._is_brief, self._deadline_s = is_brief, config.heartbeat.deadline_s
         self.has_reserve = len(planned) < len(canaries)
         slowest = config.heartbeat.slowest(canary.shard for canary in canaries)
         period_s = slowest.period_s
@@ -126,6 +127,7 @@ class Watch:
         self._users = UserWatch(config, planned, spare_users, owner)
         self._listed = ListedNodes(owner)
         self._too_few = TooFewNodes(owner)
+        self._reached: dict[str, NodesReached] = {}
         self._topologies, self._slow_pages = _topologies(config, canaries), detection.slow_pages
         make_diagnosis = partial(
             Incidents,
@@ -147,11 +149,7 @@ class Watch:
         self._crashes = Crashes(self._pager.timeline)
         self._detector = self._pager.detector
         self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)
-        self._renewals = EarlyRenewals(
-            canaries,
-            lambda shard: self._detector.is_suspected(shard, Kind.UNCONNECTABLE),
-            CALL_RULES[Aspect.CONNECT].outlast * detection.session_down_s + period_s,
-        )
+        self._ledger.calls.resume(owner.memory.refusals, wall_offset_s)
         # One stall voids the heartbeats of a whole deadline, and may void the only trials of a period.
         spoilt_s = max(slowest.deadline_s, period_s)
         self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s, slowest.deadline_s)
@@ -169,6 +167,12 @@ class Watch:
     def trails(self) -> Mapping[IncidentId, Sequence[Trail]]:
         """The sessions that the open failures need. The judge updates this mapping in place."""
         return self._owner.memory.trails
+
+    def is_connect_in_doubt(self, shard: str) -> bool:
+        """Return True if failed attempts to connect wait for a decision, are suspected, or have paged."""
+        return self._ledger.calls.is_undecided(shard) or self._detector.is_suspected(
+            shard, Kind.UNCONNECTABLE
+        )
 
     def evidence(self) -> dict[str, Mapping[Kind, float]]:
         """Return the evidence for each kind of failure in each shard.
@@ -220,8 +224,12 @@ class Watch:
         fact = facts[-1]
         if type(fact) is ProbeFact:
             return [*self._probes.observe_probe(fact)]
+        if type(fact) is Tried and self._is_slow_read(fact):
+            fact = replace(
+                fact, error=f"the answer was slow: it took {fact.at - fact.began_at:.1f} s", is_slow=True
+            )
+            facts = (fact,)
         if type(fact) is Tried and fact.is_for_alert:
-            self._renewals.observe(fact)
             self._pager.observe(fact)
             return []
         if type(fact) is Tried and fact.is_unsent and self._pages_for(fact):
@@ -245,16 +253,13 @@ class Watch:
         self._users.observe(fact)
         if isinstance(fact, Detached | Stalled):
             self._crashes.observe(fact)
-        if isinstance(fact, Detached) and fact.attempt:
-            self._renewals.observe(replace(fact.attempt, is_for_alert=True))
         if isinstance(fact, Stalled):
             findings += self._blind.observe(fact)
         elif isinstance(fact, Attempt):
             findings += self._blind.observe_attempt(fact)
-        elif isinstance(fact, Tried):
-            self._renewals.observe(fact)
         elif isinstance(fact, NodesReached):
             self._too_few.observe(fact)
+            self._reached[fact.shard] = fact
         elif isinstance(fact, NodesListed):
             self._listed.observe(fact)
         elif isinstance(fact, PathMeasured):
@@ -291,7 +296,6 @@ class Watch:
         findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
         findings += map(self._pager.with_rows, self._owner.advance(now))
         findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
-        findings += self._renewals.advance(now)
         findings += self._blind.advance(now)
         self._count(findings)
         is_over = self._owner.is_ending and not self.unsettled
@@ -312,18 +316,31 @@ class Watch:
 
     def _completed(self, failure: FailureRecord) -> FailureRecord:
         topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
+        reached = [self._reached[shard] for shard in failure.shards if shard in self._reached]
+        canaries = [name for name, shard in self._shard_of.items() if shard in failure.shards]
         return replace(
             self._listed.with_left_nodes(failure),
             topology=topologies.pop() if len(topologies) == 1 else Topology(),
-            is_ticket=failure.is_ticket and not self._slow_pages,
+            is_ticket=(failure.is_ticket or self._is_of_slow_reads(failure)) and not self._slow_pages,
+            sessions=sum(self._pager.timeline.session(name) is not None for name in canaries),
+            vacant_nodes=Rate(sum(nodes.vacant for nodes in reached), sum(nodes.known for nodes in reached)),
             by_shard=tuple(map(self._completed, failure.by_shard)),
         )
+
+    def _is_of_slow_reads(self, failure: FailureRecord) -> bool:
+        return set(failure.kinds) == {Kind.UNREADABLE} and 0 < (failure.late_s or 0.0) < self._deadline_s
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         return self._pager.follow(self._users.sift(findings))
 
     def _slow_from_s(self, shard: str, route: Route) -> float:
         return self._detector.slow_from_s(shard, route)
+
+    def _is_slow_read(self, call: Tried) -> bool:
+        shard = self._shard_of.get(call.canary)
+        if call.aspect is not Aspect.READ or call.error or self._is_brief or shard not in self._shards:
+            return False
+        return self._detector.is_slow_read(shard, call.at - call.began_at, call.at)
 
     def _pages_for(self, call: Tried) -> bool:
         return CALL_RULES[call.aspect].kind in self._pager.paging.get(self._shard_of.get(call.canary, ""), ())

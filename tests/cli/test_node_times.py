@@ -29,18 +29,24 @@ def test_the_time_for_one_node_includes_the_search_for_it(lines, delay, warns):
     assert "provided that" in next(cut_off_lines(plan, promised))
 
 
-def test_the_most_sessions_are_stated_unless_the_file_limits_them():
-    line, connections = session_lines(make_plan(one_address("min_nodes = 3"), Random(1)))
-    assert connections.endswith("at most 46 connections.")
-    assert line.endswith("at most 23.")
-    assert not list(session_lines(make_plan(one_address("min_nodes = 3\ncanaries = 3"), Random(1))))
+@pytest.mark.parametrize(
+    ("key", "words"),
+    [
+        ("", "at most 46 sessions for 6 to 23 test clients (`canaries`)"),
+        ("canaries = 3", "at most 12 sessions"),
+    ],
+)
+def test_the_most_connections_and_the_pace_of_new_ones_are_stated(key, words):
+    connections, pace = session_lines(make_plan(one_address(f"min_nodes = 3\n{key}"), Random(1)))
+    assert words in connections
+    assert "every 4 s" in pace
 
 
 def test_the_stay_on_a_drained_node_is_stated_with_its_exception():
     def stated(lines: str) -> str:
         return "".join(drain_lines(make_plan(one_address(lines), Random(1))))
 
-    assert "within 4 min with 4 named nodes" in stated("min_nodes = 4")
+    assert "within 3 min with 4 named nodes" in stated("min_nodes = 4")
     assert "too few nodes, unless you set `leave_after`" in stated("min_nodes = 4")
     assert "within 2 min, if" in stated('min_nodes = 4\n[heartbeat]\nleave_after = "1m"')
     assert not stated("min_nodes = 1")

@@ -42,9 +42,9 @@ def test_the_case_of_a_scheme_does_not_matter():
 
 
 def test_the_number_of_listed_nodes_is_limited():
-    lines = [f'nodes.n{number} = "http://n{number}"\n' for number in range(201)]
-    assert len(config_of(CHAT + "".join(lines[:-1])).shards[0].entries) == 200
-    assert "nodes: lists 201 nodes" in only_problem(CHAT + "".join(lines))
+    lines = [f'nodes.n{number} = "http://n{number}"\n' for number in range(501)]
+    assert len(config_of(CHAT + "".join(lines[:-1])).shards[0].entries) == 500
+    assert "nodes: lists 501 nodes" in only_problem(CHAT + "".join(lines))
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.drivers import LoginHeld, SessionEnded
+from canary.drivers import SessionEnded
 from canary.events import (
     Acked,
     Attached,
@@ -22,7 +22,6 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet.bugs import BugReporter
-from canary.fleet.client import EARLY_WAIT_S
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
@@ -72,14 +71,6 @@ def awaiting(deadline_s: float, allowance_s: float) -> InFlight:
 def first_renewal_s(renew_s: float) -> float:
     """Return after how many seconds a client with `Random(1)` replaces its first session."""
     return Random(Random(1).random()).random() * renew_s
-
-
-async def test_a_renewal_that_was_held_back_is_repeated_after_the_wait(nursery, autojump_clock):
-    driver = PlannedDriver(PlannedSession(), LoginHeld("wait", 30), LoginHeld("wait"), PlannedSession())
-    nursery.start_soon(driver.client(180.0).keep_session)
-    await trio.sleep(first_renewal_s(180.0) + 170)
-    assert [at - driver.attempts[1] for at in driver.attempts[2:]] == pytest.approx([30, 32])
-    assert len(driver.open) == 1
 
 
 async def test_a_heartbeat_that_is_delivered_again_after_a_new_connection_is_reported_again(
@@ -156,60 +147,6 @@ async def test_a_regular_renewal_can_make_way_for_an_early_one(nursery, autojump
     assert not client.renew_early()
     client.postpone_renewal()
     assert client.renew_early()
-
-
-class DeferringPlacer:
-    """Accepts every session, and defers early renewals until a time."""
-
-    def __init__(self, until: float) -> None:
-        self._until = until
-
-    def defers_renewal(self) -> bool:
-        return trio.current_time() < self._until
-
-    def is_at_limit(self) -> bool:
-        return False
-
-    def ends_overlap(self, began_at: float) -> bool:
-        return False
-
-    def accepts(self, client, node, is_forced) -> bool:
-        return True
-
-    def observe(self, client, fact):
-        return fact
-
-
-class FullPlacer(DeferringPlacer):
-    """Permits every renewal, and needs the connection of each replaced session."""
-
-    def __init__(self) -> None:
-        super().__init__(until=-inf)
-
-    def has_room(self) -> bool:
-        return True
-
-    def ends_overlap(self, began_at: float) -> bool:
-        return True
-
-
-@pytest.mark.parametrize(("deferred_s", "waited_s"), [(0.0, 0.0), (1.0, 1.0), (60.0, EARLY_WAIT_S)])
-async def test_a_deferred_renewal_is_made_once_and_soon(nursery, autojump_clock, deferred_s, waited_s):
-    client = PlannedDriver(PlannedSession(), PlannedSession()).client(1000 * RENEW_S)
-    client.prepare_renewal()
-    nursery.start_soon(client.keep_session)
-    await trio.sleep(1)
-    asked_at, waits_s = trio.current_time(), []
-    client.placer = DeferringPlacer(asked_at + deferred_s)
-
-    def permits(now: float) -> bool:
-        waits_s.append(now - asked_at)
-        return True
-
-    client.renew_in_turn(permits)
-    client.renew_in_turn(permits)
-    await trio.sleep(2 * EARLY_WAIT_S)
-    assert waits_s == pytest.approx([waited_s], abs=0.11)
 
 
 async def test_a_canary_has_never_more_than_two_sessions(nursery, autojump_clock):
@@ -297,13 +234,11 @@ async def test_an_old_session_is_closed_although_its_release_came_while_a_receip
     assert [session.connection for session in driver.open] == ["s1"]
 
 
-@pytest.mark.parametrize("placer", [None, FullPlacer()], ids=["usual", "at a connection limit"])
 async def test_the_answer_to_a_heartbeat_may_arrive_over_a_session_that_was_replaced_meanwhile(
-    nursery, autojump_clock, placer
+    nursery, autojump_clock
 ):
     driver = PlannedDriver(PlannedSession(), PlannedSession())
     client = driver.client(RENEW_S, replace(CANARY, sends=True))
-    client.placer = placer
     nursery.start_soon(client.keep_session)
     await client.wait_attached()
     renewed_at = trio.current_time() + first_renewal_s(RENEW_S)

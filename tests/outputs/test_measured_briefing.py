@@ -147,7 +147,7 @@ CASES = {
             Kind.DETACHED, NOWHERE, failing(Kind.DETACHED, 1, 3, ErrorCode(ErrorClass.TIMEOUT), RowAlarm.OWN)
         ),
         "connect",
-        None,
+        Advice(Action.CHECK_PROXY),
     ),
 }
 

@@ -87,6 +87,7 @@ SAMPLES = (
     keep_heartbeats = "1d"
     min_nodes = 3
     users = 24
+    connect_every = "5s"
     """,
     """
     [shards.name]
@@ -146,6 +147,7 @@ DEFAULTS = {
     "shards.NAME.key_file": "none",
     "heartbeat.leave_after": "by the number of nodes",
     "shards.NAME.keep_heartbeats": "for ever",
+    "shards.NAME.connect_every": "by the period",
     "shards.NAME.min_nodes": "not stated",
     "shards.NAME.users": "one for each test client",
     "agent.peers": "none",

@@ -55,6 +55,7 @@ def _price_lines(fitted: Plan, usual: Plan) -> Iterator[str]:
     yield "These periods delay the alert. On average it comes after:"
     width = max(map(len, fitted_times))
     for failure, delay in fitted_times.items():
-        yield f"  {failure:<{width}}  {delay}, not {usual_times[failure]}"
+        if delay != usual_times[failure]:
+            yield f"  {failure:<{width}}  {delay}, not {usual_times[failure]}"
     (usage,) = usage_of([usual])
     yield f"For the shorter times, run `canary init` with `--calls {ceil(usage.calls / 1e5) * 100_000}` instead."

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from math import ceil
+from math import ceil, inf
 
 from canary.config import Shard
 from canary.config.document import OCCUPIED_MAX
@@ -10,7 +10,8 @@ from canary.judge.detector.promise import Delay, LossExtent, Promise
 from canary.judge.turns import STEP_S, TURN_S, leave_s, search_s
 from canary.lists import first_names_text
 from canary.outputs.text import duration_text
-from canary.plan import Plan
+from canary.plan import Plan, connect_every_s
+from canary.probe_plan import probe_users
 
 ASSUMED_NODES = 10
 """The number of nodes for which the time is stated without `min_nodes`."""
@@ -64,6 +65,7 @@ def _cut_off_time(plan: Plan, shard: Shard, page: Delay) -> CutOffTime:
 
     if is_on_each:  # the node is met, and then sought at a quicker pace
         found_s = search_s(plan.config, shard, nodes + 1) * (1 + STEP_S / TURN_S)
+        found_s *= max(shard.connect_every_s / TURN_S, 1)
         within_s = found_s + stretched(page.nine_of_ten_s, nodes + 1)
     else:
         within_s = search_s(plan.config, shard, nodes) + page.nine_of_ten_s
@@ -104,12 +106,18 @@ def cut_off_lines(plan: Plan, promised: Sequence[Promise]) -> Iterator[str]:
 
 
 def session_lines(plan: Plan) -> Iterator[str]:
-    """Yield the most sessions of the heartbeats, if their number follows that of the nodes."""
-    shards = (plan.config.shard(one.shard) for one in plan.reserve)
-    if further := sum(one.expects_several_nodes for one in shards):
-        least = len(plan.canaries)
-        yield f"Sessions for heartbeats: {least}, and one for each further node: at most {least + further}."
-        yield f"A new session overlaps the one it replaces: at most {2 * (least + further)} connections."
+    """Yield the most connections that this agent holds, and how often it tests new ones."""
+    clients, added = len(plan.canaries), len(plan.reserve)
+    users = (
+        f"{clients} to {clients + added} test clients (`canaries`)" if added else f"{clients} test clients"
+    )
+    # Each may have a second session. A spare user visits one test client at a time.
+    most = 2 * (clients + added) + len(probe_users(plan.probes))
+    most += sum(load.receivers for load in plan.loads if load.spare_users)
+    yield f"Connections: at most {most} sessions for {users}, and one for each HTTP call."
+    every_s = max(connect_every_s(plan.config, plan.config.shard(load.shard)) for load in plan.loads)
+    if every_s < inf:
+        yield f"Connecting is tested every {duration_text(every_s)} (`connect_every`)."
 
 
 def drain_lines(plan: Plan) -> Iterator[str]:

@@ -2,5 +2,5 @@
 
 `canary.judge.extra_budget` counts what a shard may get. `strain` notices that it is short of capacity, and `questions` decides whether more heartbeats
 would show anything. `traffic` connects the three to the events and the canaries. `reads` applies the budget to lookups.
-`row_tests` spends it on the rows of an alert that have no recent result.
+`row_tests` spends it on reads for an alert whose row has no recent result.
 """

@@ -1,7 +1,7 @@
-"""Tests connect and history in rounds on a suspect shard, so that its alert has recent results.
+"""Reads the history in rounds on a suspect shard, so that its alert has recent results.
 
-Heartbeats test send and receive all the time. New sessions are minutes apart, and lookups stop when sends
-fail. No alarm waits for these tests, and the detector does not count them.
+Heartbeats test send and receive all the time, but lookups stop when sends fail. No alarm waits for these
+reads, and the detector does not count them.
 
 Behind a load balancer, few reads reach a faulty node. While only some fail, further ones follow, which count.
 """
@@ -31,16 +31,10 @@ from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.sender import ReportFact
 from canary.judge.extra_budget import Budget
-from canary.judge.incident.measuring.calls import CALLS_S
-
-ROUND_S = CALLS_S[0] - 5.0
-"""A canary is tested again shortly before its last result leaves the row."""
+from canary.judge.incident.measuring.calls import RETEST_S, RETESTED_MIN
 
 QUICK_S = 1.0
 """The next read of a round follows only an answer within this time. A slower chat may be overloaded."""
-
-CLIENTS_MIN = 3
-"""A round has a canary for each planned sender, and at least so many."""
 
 SAMPLE_S, SAMPLE_PERIODS = 90.0, 2
 """For this long after a failed read, a further one follows every so many periods."""
@@ -52,11 +46,9 @@ class _Shard:
     members: Sequence[Client]
     period_s: float
     alarm: Alarm | None = None
-    tested_at: dict[tuple[CanaryName, Aspect], float] = field(default_factory=dict)
-    """When each canary last made a call. A regular one or a retry is its test in that round."""
+    read_at: dict[CanaryName, float] = field(default_factory=dict)
+    """When each canary has last read. A lookup or a retry is its test in that round."""
     next_read_at: float = -inf
-    failing_since: float = inf
-    """When the first of the reads began that have failed in a row."""
     oracle: Oracle | None = None
     """That of the last read."""
     heartbeat: Heartbeat | None = None
@@ -65,10 +57,10 @@ class _Shard:
     sample_at: float = inf
     """When the next further read is due. It is inf unless the last one of that oracle has worked quickly."""
 
-    def untested(self, aspect: Aspect, from_at: float) -> list[Client]:
+    def untested(self, from_at: float) -> list[Client]:
         senders = sum(one.canary.sends and not one.canary.is_reserve for one in self.members)
-        attached = [one for one in self.members if one.attached][: max(senders, CLIENTS_MIN)]
-        return [one for one in attached if self.tested_at.get((one.canary.name, aspect), -inf) < from_at]
+        attached = [one for one in self.members if one.attached][: max(senders, RETESTED_MIN)]
+        return [one for one in attached if self.read_at.get(one.canary.name, -inf) < from_at]
 
     def plan_sample(self, read: Tried) -> None:
         if read.error and not (read.excused or read.remedy) and self.members[0].canary.is_balanced:
@@ -123,59 +115,40 @@ class RowTests:
         self._shards[due.heartbeat.shard].heartbeat = due.heartbeat
 
     def _note_call(self, call: Tried) -> None:
-        if shard := self._shard_of.get(call.canary):
-            shard.tested_at[call.canary, call.aspect] = call.at
-            if call.oracle:
-                shard.oracle = call.oracle
-                # With rare heartbeats, whole rounds would multiply the usual calls.
-                goes_on = call.at < call.began_at + QUICK_S and shard.period_s <= ROUND_S
-                shard.next_read_at = call.at if goes_on else call.at + ROUND_S
-                self._note_read(shard, call)
-                shard.plan_sample(call)
-
-    def _note_read(self, shard: _Shard, read: Tried) -> None:
-        """Test connect from the second failed read on, or a full proxy would page as a broken store."""
-        if not read.error or read.is_slow or read.excused or read.remedy:
-            shard.failing_since = inf
+        shard = self._shard_of.get(call.canary)
+        if shard is None or call.oracle is None:
             return
-        if shard.failing_since < inf and not shard.alarm:
-            self._test_connect(shard, max(shard.failing_since, read.at - ROUND_S), read.at)
-        shard.failing_since = min(shard.failing_since, read.began_at)
+        shard.read_at[call.canary], shard.oracle = call.at, call.oracle
+        # With rare heartbeats, whole rounds would multiply the usual calls.
+        goes_on = call.at < call.began_at + QUICK_S and shard.period_s <= RETEST_S
+        shard.next_read_at = call.at if goes_on else call.at + RETEST_S
+        shard.plan_sample(call)
 
     def _test_rows(self, event: Alarm | Measured) -> None:
         for shard in self._shards.values():
             if event.at >= shard.sample_at:
                 self._sample_history(shard, event.at)
-            if alarm := shard.alarm:
-                from_at = max(alarm.onset_at, event.at - ROUND_S)
-                # Calls that have raised the alarm are repeated in any case, with pauses that spare the chat.
-                if ASPECTS[alarm.kind] not in (Aspect.SESSION, Aspect.CONNECT):
-                    self._test_connect(shard, from_at, event.at)
-                if ASPECTS[alarm.kind] is not Aspect.READ:
-                    self._test_history(shard, from_at, event.at)
-
-    def _test_connect(self, shard: _Shard, from_at: float, now: float) -> None:
-        for client in shard.untested(Aspect.CONNECT, from_at):
-            if client.connect_for_alert(shard.budget.spend_on_alert):
-                shard.tested_at[client.canary.name, Aspect.CONNECT] = now
+            # Reads that have raised the alarm are repeated in any case, with pauses that spare the chat.
+            if shard.alarm and ASPECTS[shard.alarm.kind] is not Aspect.READ:
+                self._test_history(shard, max(shard.alarm.onset_at, event.at - RETEST_S), event.at)
 
     def _test_history(self, shard: _Shard, from_at: float, now: float) -> None:
-        clients = shard.untested(Aspect.READ, from_at)
+        clients = shard.untested(from_at)
         if clients and now >= shard.next_read_at:
             self._read(shard, clients[0], shard.oracle, now, is_for_alert=True)
 
     def _sample_history(self, shard: _Shard, now: float) -> None:
         shard.sample_at = inf
-        if shard.failed_read and (clients := shard.untested(Aspect.READ, now)):
-            client = min(clients, key=lambda one: shard.tested_at.get((one.canary.name, Aspect.READ), -inf))
+        if shard.failed_read and (clients := shard.untested(now)):
+            client = min(clients, key=lambda one: shard.read_at.get(one.canary.name, -inf))
             self._read(shard, client, shard.failed_read.oracle, now, is_for_alert=False)
 
     def _read(
         self, shard: _Shard, client: Client, oracle: Oracle | None, now: float, is_for_alert: bool
     ) -> None:
         if oracle and shard.heartbeat and shard.budget.spend_on_alert(now):
-            shard.next_read_at = now + ROUND_S
-            shard.tested_at[client.canary.name, Aspect.READ] = now
+            shard.next_read_at = now + RETEST_S
+            shard.read_at[client.canary.name] = now
             self._nursery.start_soon(
                 read_again, client, oracle, shard.heartbeat, self._tell, self._bugs, is_for_alert
             )

@@ -1,8 +1,7 @@
-"""Keeps the budgets of an agent's shards up to date from its events, and spends them on heartbeats and renewals."""
+"""Keeps the budgets of an agent's shards up to date from its events, and spends them on heartbeats."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from math import inf
 
 import trio
@@ -18,7 +17,6 @@ from canary.events import (
     IncidentChanged,
     Live,
     Outcome,
-    RenewalDue,
     Tried,
 )
 from canary.fleet.client import Client
@@ -93,7 +91,6 @@ class ExtraTraffic:
             {
                 Alarm: self._follow_alarm,
                 IncidentChanged: self._follow_incident,
-                RenewalDue: self._renew,
                 Expected: self._expect,
                 Deliveries: self._note_deliveries,
                 Outcome: self._note_outcome,
@@ -111,11 +108,6 @@ class ExtraTraffic:
         for name, shard in self._shards.items():
             shard.questions.note_incident(change.incident, name in change.incident.shards)
             shard.set_pace(change.at)
-
-    def _renew(self, due: RenewalDue) -> None:
-        client = self._clients[due.canary]
-        budget = self.budgets[client.canary.shard]
-        client.renew_early(partial(budget.spend, Extra.RENEWAL))
 
     def _expect(self, expected: Expected) -> None:
         heartbeat = expected.heartbeat

@@ -192,7 +192,8 @@ class Occupants:
         try:
             yield
         finally:
-            if self.newest(owner) is session:
+            # Beside another one, this session has been replaced, or was only a test.
+            if not any(other.owner is owner and other is not session for other in self.sessions):
                 self.note_state(owner, session.address, SeatState.FAILING)
 
 

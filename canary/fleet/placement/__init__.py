@@ -1,6 +1,7 @@
 """The one place that decides when a session is opened, kept and closed. Begin with the table in `rules`.
 
 rules.py        the table
+schedule.py     when canary tests whether clients can connect
 needs.py        which sessions are evidence of a failure, or grow old
 drains.py       which nodes get no new connections
 limit_rule.py   when the added canaries are closed, because they may have reached a connection limit

@@ -47,6 +47,11 @@ class MetNodes:
         put_bounded(self._of_sessions, node, None, NODES_MAX)
         self.note_alive([node], at)
 
+    def note_probe(self, node: str, at: float) -> None:
+        """Record the node of a probe's session. The same session may be reported again and again."""
+        if node not in self._of_sessions:
+            self.note_session(node, at)
+
     def note_answer(self, node: str, at: float, is_of_send: bool) -> None:
         """Record the name on the answer to a call, unless calls go to other servers than sessions do."""
         if node in self._of_sessions:

@@ -5,12 +5,14 @@ from functools import partial
 from math import inf
 
 import trio
+from msgspec.structs import replace
 
-from canary.events import Aspect, Fact, Tried
+from canary.events import Detached, Fact, Tried
 from canary.fleet.client import Client
 from canary.fleet.placement.limit_rule import LimitRule
 from canary.fleet.placement.occupancy import Occupancy, is_named
 from canary.fleet.placement.rules import KEEPING, Step
+from canary.fleet.placement.schedule import ConnectSchedule
 from canary.fleet.placement.searches import Candidate, Goal, Searches
 from canary.fleet.reserve import ReserveClient
 from canary.judge.extra_budget import Budget, Extra
@@ -24,25 +26,30 @@ HURRIED_STEP_S = 0.05
 
 
 class Placement:
-    """Implements `canary.fleet.client.Placer`. Behind a load balancer, call `advance` about once a second."""
+    """Implements `canary.fleet.client.Placer`.
 
-    def __init__(self, occupancy: Occupancy, limit_rule: LimitRule | None) -> None:
-        self.occupancy, self._limit_rule = occupancy, limit_rule
+    Call `test` about once a second. Behind a load balancer, call `advance` before it.
+    """
+
+    def __init__(self, occupancy: Occupancy, schedule: ConnectSchedule, limit_rule: LimitRule | None) -> None:
+        self.occupancy, self.schedule, self._limit_rule = occupancy, schedule, limit_rule
         self._searches = Searches(occupancy)
         self._candidate: Candidate | None = None
         self._paused_until = -inf
 
     async def observe(self, client: Client, fact: Fact) -> None:
-        if type(fact) is Tried and fact.error and not fact.excused and client.is_serving:
-            self.occupancy.drains.note_failed_attempt()
-        if type(fact) is Tried and _is_session_beside(fact) and client.canary.is_balanced:
-            self.note_node(fact.node)
+        if type(fact) is Tried and client.is_serving:
+            self.schedule.note_result(client, fact)
+            if fact.error and not fact.excused:
+                self.occupancy.drains.note_failed_attempt()
+        elif refusal := _refusal_by_node(client, fact):
+            self.schedule.note_result(client, refusal)
         if self._limit_rule is not None:
             await self._limit_rule.observe(client, fact)
 
-    def note_node(self, node: str) -> None:
-        if is_named(node):
-            self.occupancy.met.note_session(node, trio.current_time())
+    def note_session(self, client: Client, node: str) -> None:
+        if client.canary.is_balanced:
+            self.occupancy.note_candidate(client, node)
 
     # --- which new session is accepted ----------------------------------------------------------------------
 
@@ -51,8 +58,6 @@ class Placement:
 
     def accepts(self, client: Client, node: str, is_forced: bool) -> bool:
         occupancy = self.occupancy
-        if client.canary.is_balanced:
-            occupancy.note_candidate(client, node)
         step = occupancy.step(client, has_ended=is_forced)
         is_spread = client in occupancy.arrived_at
         is_wanted = self._wants(client, node, step)
@@ -101,6 +106,8 @@ class Placement:
         occupancy = self.occupancy
         if not occupancy.arrived_at or not occupancy.is_spreading or occupancy.turns.is_one_lap:
             return True
+        if self.schedule.is_searching(trio.current_time()):  # its tests leave hardly a gap
+            return not any(client.is_closing for client in occupancy.clients)
         return not self._has_second_session
 
     @property
@@ -125,6 +132,38 @@ class Placement:
             if self.has_room() and self._is_ready(now):
                 self._open_next(now, budget)
 
+    def test(self, now: float, budget: Budget) -> None:
+        """Begin the tests that the schedule has for now. Behind one address, that is at most one."""
+        is_balanced = bool(self.occupancy.arrived_at)
+        # Most failures look like strain, so the pause after one would prevent the tests that locate it.
+        pay = budget.spend_on_alert if self.schedule.is_urgent(now) else partial(budget.spend, Extra.RENEWAL)
+        for client in self.schedule.extra(now):
+            if self._test_with(client, now, pay) and is_balanced:
+                return
+        if self.schedule.is_due(now) and not (is_balanced and self._has_second_session):
+            self._test_regularly(now)
+
+    def _test_with(self, client: Client, now: float, pay: Callable[[float], bool]) -> bool:
+        begin = client.renew_early if self._tests_by_renewal(client) else client.connect_beside
+        if not begin(pay):
+            return False
+        self.schedule.note_attempt(client, now)
+        return True
+
+    def _tests_by_renewal(self, client: Client) -> bool:
+        return client.has_no_way_back or self.occupancy.shard.driver.opens_pages
+
+    def _test_regularly(self, now: float) -> None:
+        self._end_candidate(now)
+        may_explore = self.occupancy.is_spreading and self._candidate is None
+        candidates = self._searches.for_test(now) if may_explore else ()
+        if any(self._open(candidate, now, _is_free) for candidate in candidates):
+            return
+        for client in self.schedule.members():
+            if client.connect_beside():
+                self.schedule.note_attempt(client, now)
+                return
+
     def _open_next(self, now: float, budget: Budget) -> None:
         for candidate in self._searches.candidates(now):
             pay = partial(self._pay, candidate.goal, budget)
@@ -143,22 +182,28 @@ class Placement:
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
         candidates = [one for one in wanted if self._searches.is_promising(one.goal, now)]
         if self.has_room():
-            any(self._open(candidate, now, lambda _: True) for candidate in candidates)
+            any(self._open(candidate, now, _is_free) for candidate in candidates)
         return bool(candidates)
 
     def _is_ready(self, now: float) -> bool:
         """Return False while a candidate opens, and for a while after one has failed."""
+        self._end_candidate(now)
+        return self._candidate is None and now >= self._paused_until
+
+    def _end_candidate(self, now: float) -> None:
+        """Forget the candidate, if it has its result."""
         if self._candidate is not None and not self._candidate.client.is_connecting:
             if not self._candidate.is_answered:
                 self._paused_until = now + self._pause_s(self._candidate.client, now)
             self._candidate = None
-        return self._candidate is None and now >= self._paused_until
 
     def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
         is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.covered_at + UNNOTICED_S
         # The reserve has its own pause. Its attempts do not count, so they must not hold up the others.
-        return STEP_S if is_restart or not client.is_serving else TURN_S
+        if is_restart or not client.is_serving or self.schedule.is_searching(now):
+            return STEP_S
+        return TURN_S
 
     def _open(self, candidate: Candidate, now: float, pay: Callable[[float], bool]) -> bool:
         client = candidate.client
@@ -169,9 +214,22 @@ class Placement:
             return False
         self._candidate = candidate
         self._searches.note_opening(candidate, now)
+        if client.is_serving or candidate.goal is Goal.EXPLORE:
+            self.schedule.note_attempt(client, now)
         return True
 
 
-def _is_session_beside(fact: Tried) -> bool:
-    """Return True for a session of `Client.connect_beside`, about which `accepts` is not asked."""
-    return fact.aspect is Aspect.CONNECT and fact.is_for_alert and not fact.error
+def _is_free(now: float) -> bool:
+    """Permit a session that the budget need not pay for."""
+    return True
+
+
+def _refusal_by_node(client: Client, fact: Fact) -> Tried | None:
+    """Return the failed attempt of a canary without a session, if a node behind a balancer has answered it.
+
+    Any other such failure is usually a restart, which further tests could only mistake for an outage.
+    """
+    attempt = fact.attempt if isinstance(fact, Detached) else fact
+    if isinstance(attempt, Tried) and client.canary.is_balanced and is_named(attempt.node):
+        return replace(attempt, excused=False) if attempt.is_for_alert else attempt
+    return None

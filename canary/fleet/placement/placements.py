@@ -1,14 +1,15 @@
 """Runs the placements of a fleet."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from math import inf
 from random import Random
 from typing import NoReturn
 
 import trio
 
-from canary.events import Attached, Canary
+from canary.events import ASPECTS, Alarm, Aspect, Attached, Canary, EventHandlers, RenewalDue, Tier, Tried
 from canary.fleet.client import Client
 from canary.fleet.placement.census import Census
 from canary.fleet.placement.limit_rule import LimitRule
@@ -17,12 +18,14 @@ from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.occupancy import Occupancy
 from canary.fleet.placement.placement import HURRIED_STEP_S, Placement
 from canary.fleet.placement.rules import Step, step_for
+from canary.fleet.placement.schedule import ConnectSchedule
 from canary.fleet.placement.searches import Goal
 from canary.fleet.placement.sends import SendPlacement
 from canary.fleet.reserve import Reserve
 from canary.judge.extra_budget import Budget
+from canary.judge.incident.measuring.calls import RETEST_S
 from canary.judge.turns import SPREAD_S, STEP_S, turns_of, turns_of_check
-from canary.plan import Plan
+from canary.plan import Plan, connect_every_s
 from canary.supervision import isolated, keep_running
 
 PART = "placement"
@@ -30,16 +33,19 @@ PART = "placement"
 
 AT_START = Goal.ACCOUNT, Goal.SPREAD, Goal.EXPLORE
 
-RESTART_TRIES = 4
-"""The candidates in each `STEP_S` while a node restarts, and half of the budget is left. With one, chance
-would hide one of three nodes for five seconds after every eighth restart."""
+URGENT_STEPS = 4
+"""The steps in each `STEP_S` while a node restarts, or a failure waits for tests. With one, chance would hide
+one of three nodes for five seconds after every eighth restart."""
 
 
 class Placements:
     """Gives each client its placement. Call `start` when the clients have their first sessions.
 
+    Pass the events of the run to `handlers`.
+
     Args:
-        reserves, limit_rules: by shard.
+        reserves, limit_rules, budgets: by shard.
+        is_connect_in_doubt: that of `Watch`.
         is_check: the canaries visit each node once, and quickly.
         keeps_sessions: the canaries leave their nodes only for those that have had none.
     """
@@ -51,12 +57,21 @@ class Placements:
         needs: Needs,
         reserves: Mapping[str, Reserve],
         limit_rules: Mapping[str, LimitRule],
+        budgets: Mapping[str, Budget],
+        is_connect_in_doubt: Callable[[str], bool],
         *,
         is_check: bool,
         keeps_sessions: bool,
     ) -> None:
-        self._is_check, self._needs = is_check, needs
-        self._occupancies: dict[tuple[str, str], Occupancy] = {}
+        self._is_check, self._needs, self._budgets = is_check, needs, budgets
+        self._placements: dict[str, dict[str, Placement]] = {}
+        """By shard and region."""
+        self._shard_of = {client.canary.name: client.canary.shard for client in clients}
+        self._unread_since: dict[str, float] = {}
+        """By shard, when the first of the reads began that have failed in a row."""
+        self.handlers = EventHandlers(
+            {Alarm: self._follow_alarm, RenewalDue: self._request_renewal, Tried: self._note_read}
+        )
         self._shards = {shard.name: shard for shard in plan.config.shards}
         self.censuses = {name: Census(shard.min_nodes) for name, shard in self._shards.items()}
         self.met = {name: MetNodes() for name in self._shards}
@@ -71,8 +86,10 @@ class Placements:
                 turns = replace(turns, renew_s=inf, leave_after_s=inf)
             reserve = reserves[name] if any(client.canary.is_reserve for client in group) else None
             occupancy = Occupancy(shard, group, self.censuses[name], self.met[name], turns, needs, reserve)
-            self._occupancies[name, region] = occupancy
-            placement = Placement(occupancy, limit_rules.get(name))
+            every_s = connect_every_s(plan.config, shard)
+            schedule = ConnectSchedule(group, every_s, partial(is_connect_in_doubt, name))
+            placement = Placement(occupancy, schedule, limit_rules.get(name))
+            self._placements.setdefault(name, {})[region] = placement
             for client in group:
                 client.placer = placement
             if occupancy.members:
@@ -80,14 +97,56 @@ class Placements:
                 for client in group:
                     client.prepare_renewal()
 
+    def _follow_alarm(self, alarm: Alarm) -> None:
+        # Attempts that have raised the alarm are repeated in any case, with pauses that spare the chat.
+        needs_tests = alarm.tier is not Tier.OK and ASPECTS[alarm.kind] not in (
+            Aspect.SESSION,
+            Aspect.CONNECT,
+        )
+        for placement in self._placements.get(alarm.shard, {}).values():
+            placement.schedule.note_alarm(alarm.onset_at if needs_tests else inf)
+            self._test(placement)
+
+    def _request_renewal(self, due: RenewalDue) -> None:
+        self._request_round(self._shard_of[due.canary], due.at)
+
+    def _note_read(self, call: Tried) -> None:
+        """Test connecting from the second failed read on, or a full proxy would page as a broken store."""
+        shard = self._shard_of.get(call.canary)
+        if shard is None or call.aspect is not Aspect.READ:
+            return
+        if not call.error or call.is_slow or call.excused or call.remedy:
+            self._unread_since.pop(shard, None)
+        elif shard in self._unread_since:
+            self._request_round(shard, max(self._unread_since[shard], call.at - RETEST_S))
+        else:
+            self._unread_since[shard] = call.began_at
+
+    def _request_round(self, shard: str, from_at: float) -> None:
+        for placement in self._placements[shard].values():
+            placement.schedule.request_round(from_at)
+            self._test(placement)
+
+    def _test(self, placement: Placement) -> None:
+        if not self._is_check:
+            placement.test(trio.current_time(), self._budgets[placement.occupancy.shard.name])
+
     def needs_new_session(self, user: Canary, session: Attached) -> bool:
         """Return whether a user of the probes must replace its session."""
-        occupancy = self._occupancies.get((user.shard, user.region))
-        is_drained = occupancy is not None and session.at < occupancy.drains.drained.get(session.node, -inf)
+        placement = self._placements.get(user.shard, {}).get(user.region)
+        drained_at = placement.occupancy.drains.drained.get(session.node, -inf) if placement else -inf
+        is_drained = session.at < drained_at
         facts = self._needs.facts(user.name, session.at)._replace(is_on_drained_node=is_drained)
         return step_for(facts) in (Step.SEARCH, Step.LEAVE)
 
-    async def start(self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random) -> None:
+    def vacancy(self, shard: str) -> tuple[int, int]:
+        """Return how many nodes behind a load balancer are known, and how many of them have no canary."""
+        occupancies = [placement.occupancy for placement in self._placements[shard].values()]
+        occupied = {node for occupancy in occupancies for node in occupancy.occupied()}
+        vacant = {node for occupancy in occupancies for node in occupancy.reachable()} - occupied
+        return len(occupied) + len(vacant), len(vacant)
+
+    async def start(self, nursery: trio.Nursery, random: Random) -> None:
         """Spread the canaries over the nodes, and go on in a task of `nursery`."""
         with isolated(PART):
             await self._spread()
@@ -95,8 +154,8 @@ class Placements:
             placement.occupancy.begin(trio.current_time())
         if self._balanced and self._is_check:
             nursery.start_soon(keep_running, PART, self._keep_visiting, nursery)
-        elif self._balanced:
-            nursery.start_soon(keep_running, PART, self._keep_placing, nursery, budgets, random)
+        elif not self._is_check:
+            nursery.start_soon(keep_running, PART, self._keep_placing, nursery, random)
 
     def _spreading(self) -> list[Placement]:
         return [one for one in self._balanced if one.occupancy.is_spreading]
@@ -112,7 +171,9 @@ class Placements:
         with trio.move_on_after(SPREAD_S):
             # A replaced session would receive the first heartbeats in place of the new one.
             # It polls, because each step also opens the next candidate.
-            while self._hurry(*AT_START) or any(one.has_two_sessions for one in self._members()):  # noqa: ASYNC110
+            while self._hurry(*AT_START) or any(client.is_closing for client in self._members()):
+                for placement in self._spreading():
+                    self._test(placement)
                 await trio.sleep(HURRIED_STEP_S)
 
     async def _keep_visiting(self, nursery: trio.Nursery) -> NoReturn:
@@ -124,22 +185,28 @@ class Placements:
             for placement, sends in self._balanced.items():
                 sends.advance(trio.current_time(), nursery, placement.occupancy.node_count)
 
-    async def _keep_placing(
-        self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random
-    ) -> NoReturn:
+    async def _keep_placing(self, nursery: trio.Nursery, random: Random) -> NoReturn:
+        placements = [placement for regions in self._placements.values() for placement in regions.values()]
         while True:
-            urgent = [one for one in self._balanced if _is_urgent(one.occupancy, budgets)]
-            rounds = [urgent] * (RESTART_TRIES - 1) if urgent else []
-            rounds.append([*self._balanced])
-            for placements in rounds:
+            urgent = list(filter(self._is_urgent, placements))
+            steps = [urgent] * (URGENT_STEPS - 1) if urgent else []
+            steps.append(placements)
+            for stepping in steps:
                 # At even intervals, round robin could give each candidate the same node.
-                await trio.sleep(STEP_S / len(rounds) * random.uniform(0.5, 1.5))
-                for placement in placements:
-                    await placement.advance(trio.current_time(), budgets[placement.occupancy.shard.name])
+                await trio.sleep(STEP_S / len(steps) * random.uniform(0.5, 1.5))
+                for placement in stepping:
+                    await self._step(placement)
             for placement, sends in self._balanced.items():
                 sends.advance(trio.current_time(), nursery, placement.occupancy.node_count)
 
+    async def _step(self, placement: Placement) -> None:
+        if placement in self._balanced:
+            await placement.advance(trio.current_time(), self._budgets[placement.occupancy.shard.name])
+        self._test(placement)
 
-def _is_urgent(occupancy: Occupancy, budgets: Mapping[str, Budget]) -> bool:
-    now = trio.current_time()
-    return occupancy.awaits_node(now) and budgets[occupancy.shard.name].is_half_full(now)
+    def _is_urgent(self, placement: Placement) -> bool:
+        now, occupancy = trio.current_time(), placement.occupancy
+        if placement not in self._balanced:
+            return False  # all its tests that are due begin together
+        awaits_node = occupancy.awaits_node(now) and self._budgets[occupancy.shard.name].is_half_full(now)
+        return awaits_node or placement.schedule.is_urgent(now)

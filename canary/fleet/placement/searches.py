@@ -15,7 +15,6 @@ from canary.fleet.client import Client
 from canary.fleet.placement.occupancy import Occupancy
 from canary.fleet.placement.rules import KEEPING, Step
 from canary.judge.turns import TURN_S, TURN_TRIES
-from canary.plan import NODE_SEARCH_S
 
 QUICK_TRIES = 4
 """A search opens so many candidates for each node without a pause, and then one in every `TURN_S`."""
@@ -97,23 +96,29 @@ class Searches:
     def is_due(self, candidate: Candidate, now: float) -> bool:
         goal = candidate.goal
         if goal is Goal.EXPLORE and self._occupancy.census.has_enough is not None:
-            due_at = max(self._met.sampled_at, self._tried_at[goal]) + NODE_SEARCH_S
-            return now >= due_at or self._occupancy.drains.is_in_doubt
+            return self._occupancy.drains.is_in_doubt  # the regular ones are those of `ConnectSchedule`
         is_quick = goal in (Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
-        if is_quick or self.seeks_stopped(goal, now) or self._replaces_exploring(candidate):
+        if is_quick or self.seeks_stopped(goal, now):
             return True
-        return now >= self._tried_at[goal] + TURN_S
+        tests_drain = self._keeps_exploring and self._occupancy.drains.is_in_doubt
+        return (tests_drain and self._replaces_exploring(candidate)) or now >= self._tried_at[goal] + TURN_S
+
+    def for_test(self, now: float) -> Iterator[Candidate]:
+        """Yield the candidates that can serve as a regular test of connecting."""
+        for candidate in self.candidates(now):
+            is_member = candidate.client in self._occupancy.members
+            if candidate.goal is Goal.EXPLORE or (is_member and self._replaces_exploring(candidate)):
+                yield candidate
 
     def _replaces_exploring(self, candidate: Candidate) -> bool:
-        """Return True if the sessions that test for a drain are better opened for this candidate's goal.
+        """Return True if a session that only tests is better opened for this candidate's goal.
 
         Those for EXPLORE would reach a vacant node too, but could not stay there.
         """
         occupancy, pinning = self._occupancy, self._occupancy.pinning
-        tests_drain = self._keeps_exploring and occupancy.drains.is_in_doubt
         may_cover_node = candidate.goal is Goal.SPREAD and bool(occupancy.vacant())
         is_stuck = pinning.is_repeating or pinning.is_stuck(candidate.client.canary.name)
-        return tests_drain and may_cover_node and not is_stuck
+        return may_cover_node and not is_stuck
 
     def is_promising(self, goal: Goal, now: float) -> bool:
         """Return whether a goal is worth another candidate at the start, or in a spot check."""

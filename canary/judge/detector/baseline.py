@@ -35,6 +35,8 @@ class ShardBaseline(Struct, frozen=True):
     """Of `settled` deliveries, this many failed."""
     slow_s: float | None = None
     """The median latency of the slowest route, if it is above the tolerated latency."""
+    reads: RouteBaseline | None = None
+    """The latencies of the reads of all canaries. Its route has no meaning."""
 
 
 class Baseline(Struct, frozen=True):

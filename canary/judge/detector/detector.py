@@ -259,6 +259,16 @@ class Detector:
         """Return the latency above which a delivery on this route is slow, in alerts, cells and traces."""
         return self._shards[shard].slow_from_s(route, self._now)
 
+    def is_slow_read(self, shard: str, latency_s: float, at: float) -> bool:
+        """Judge a read that has worked, and learn from it.
+
+        Beside another failure that pages, none is slow: the lookups of missing heartbeats take longer.
+        """
+        state = self._shards[shard]
+        if state.paging and Kind.UNREADABLE not in state.paging:
+            return False
+        return state.reads.is_slow(latency_s, at, is_healthy=state.tier is Tier.OK)
+
     def baselines(self) -> dict[str, ShardBaseline]:
         return {name: shard.baseline() for name, shard in self._shards.items()}
 

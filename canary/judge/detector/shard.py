@@ -24,6 +24,7 @@ from canary.judge.detector.evidence import CEILING
 from canary.judge.detector.learned import Latencies, Losses, Silences
 from canary.judge.detector.resends import ResendAllowance
 from canary.judge.detector.rounds import ARRIVED, EXCUSED, SETTLED, LearnedRoute, Round, SilenceCutoff
+from canary.judge.detector.slow_reads import SlowReads
 from canary.judge.detector.streams import LiveGroup, LiveStreams, failing_routes
 from canary.judge.detector.trials import ShardTrials
 
@@ -74,6 +75,7 @@ class ShardState:
         self.paging: set[Kind] = set()
         self.losses = Losses(detection.tolerated_loss)
         self.resend_allowance = ResendAllowance()
+        self.reads = SlowReads(detection.tolerated_latency_s)
         self.unmeasured_rounds = 0
         """Rounds in a row without a heartbeat that counts, for or against the shard."""
         self.suspect_rounds = detection.suspect_budget_s / heartbeats.period_s
@@ -330,13 +332,16 @@ class ShardState:
         routes = [learned.latencies.baseline(route) for route, learned in self._learned.items()]
         medians_s = [learned.latencies.slow_median_s() for learned in self._by_place]
         slow_s = max(filter(None, medians_s), default=None)
-        return ShardBaseline(self._fast_s, routes, self.losses.settled, self.losses.missed, slow_s)
+        reads = self.reads.latencies.baseline(routes[0].route)
+        return ShardBaseline(self._fast_s, routes, self.losses.settled, self.losses.missed, slow_s, reads)
 
     def resume(self, baseline: ShardBaseline, at: float) -> list[Tolerated]:
         """Continue with what an earlier run has learned. Return the tolerated loss if it is not the configured one."""
         for stored in baseline.routes:
             if stored.route in self._learned:
                 self._learned[stored.route].latencies.resume(stored, baseline.tolerated_latency_s)
+        if baseline.reads is not None:
+            self.reads.latencies.resume(baseline.reads, baseline.tolerated_latency_s)
         self.unlearned_settled, self._unlearned_missed = baseline.settled, baseline.missed
         return self.relearn(at)
 

@@ -22,6 +22,7 @@ from canary.judge.detector.evidence import (
     bet,
     mean,
 )
+from canary.judge.detector.learned import EXCEEDED
 from canary.judge.detector.rounds import SETTLED, Round, SilenceCutoff
 
 ROUTE_EVIDENCE_MIN = 3600.0
@@ -180,7 +181,12 @@ class TrialStreams:
 
     def probability(self, event: Trial) -> float:
         """Return the probability that a check like this one fails on a healthy shard."""
-        probability = RARE if event.violation or event.is_persistent else self._tolerated
+        if event.violation or event.is_persistent:
+            probability = RARE
+        elif event.is_slow:
+            probability = EXCEEDED[-1]
+        else:
+            probability = self._tolerated
         # A session may end in an ordinary way or by a violation of the protocol. Each of the two may use half of the
         # tolerated share.
         return 2 * probability if event.aspect is Aspect.SESSION else probability

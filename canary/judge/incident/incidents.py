@@ -301,7 +301,7 @@ class Incidents:
         if not self._measuring.is_of_probes:  # probes keep no sessions, and do not test every pair of pods
             absent = restarts.returning(self.timeline, shards, now - self._unjudged_s(shards))
             for symptom in current.symptoms.values():
-                symptom.follow_pods(self.timeline)
+                symptom.follow_nodes(self.timeline)
         current.update_times(self._failed_calls, now)
         lacks_witness = self._witnesses.follow(current, now, not is_too_early, bool(gone))
         is_unseen = bool(current.failure.unobserved) or self._is_unseen(current.failure, beside, now)

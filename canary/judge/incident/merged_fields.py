@@ -51,6 +51,10 @@ class _Records:
         """Those whose shares count. A receiving agent may not know of failed sends, and miss nothing."""
 
 
+def _missed(rate: Rate) -> int:
+    return rate.missed
+
+
 FIELDS: dict[str, Callable[[_Records], object]] = {
     # What fails
     "function": lambda records: records.gravest.function,
@@ -61,6 +65,8 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     # Where
     "shards": lambda records: _union(one.shards for one in records.all),
     "topology": lambda records: records.gravest.topology,
+    "sessions": lambda records: sum(record.sessions for record in records.present),
+    "vacant_nodes": lambda records: min((record.vacant_nodes for record in records.present), key=_missed),
     "scope": lambda records: _scope([one.scope for one in records.alike]),
     "pattern": lambda records: next((one.pattern for one in records.alike if one.pattern), None),
     "routes": lambda records: _union(one.routes for one in records.alike),

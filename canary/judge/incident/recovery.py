@@ -94,6 +94,7 @@ class Recovery:
         """When the time without a failure began. Infinite until that is known."""
         self._assumed_loss = loss
         """The failure rate as far as it is known without the results of `bet`."""
+        self._known_loss: float | None = None
         self._failures = 0
         self._trials = 0
         """The number of trials up to the last failed one."""
@@ -134,6 +135,8 @@ class Recovery:
 
     @property
     def _observed_loss(self) -> float:
+        if self._known_loss is not None:
+            return max(self._known_loss, self._tolerated)
         observed = (self._failures + ALARM_TRIALS * self._assumed_loss) / (self._trials + ALARM_TRIALS)
         return max(observed, self._tolerated)
 
@@ -148,6 +151,10 @@ class Recovery:
     def locate(self, loss: float) -> None:
         """Record the failure rate inside the scope. The rate in an alarm may be that of a wider place."""
         self._assumed_loss = max(self._loss, loss)
+
+    def assume(self, loss: float) -> None:
+        """Use this failure rate in place of that of the alarm and of the results since."""
+        self._known_loss = self._loss = loss
 
     def take_back_success(self) -> None:
         """Remove a trial that was counted as clean, before its failure is counted."""

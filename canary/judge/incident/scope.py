@@ -410,6 +410,13 @@ def loss_of(scope: Scope) -> float:
     return max((rule.inside.share for rule in scope.rules), default=0.0)
 
 
+def overall_loss(scope: Scope) -> float:
+    """Return the failure rate of the trials inside and outside `scope` together. Without a rule it is 0."""
+    if not scope.rules:
+        return 0.0
+    return Rate.sum_of([*(rule.inside for rule in scope.rules), scope.outside]).share
+
+
 def carried_loss(scope: Scope) -> float:
     """Return the failure rate whose end the next run must prove for an incident with this scope.
 

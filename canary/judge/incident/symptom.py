@@ -55,6 +55,7 @@ from canary.judge.incident.scope import (
     explain,
     loss_of,
     matches,
+    overall_loss,
     rated,
     rule_set,
 )
@@ -155,6 +156,8 @@ class Symptom:
         """Canaries whose routes all decide as well; see `_ends`."""
         self._paths: dict[str, list[PodPath]] = {}
         """By shard. If it has any, only the successes on them count, between whichever canaries."""
+        self._is_sampled = False
+        """True if a load balancer gives each of its calls to any node, whichever canary makes it."""
         self.shards = set(carried.shards if carried else ())
         """The shards that have raised an alarm for this failure."""
         self.tolerated = tolerated_share(alarm, detection)
@@ -356,9 +359,14 @@ class Symptom:
     def clean_needed(self, chance: float) -> int:
         return self._recovery.clean_needed(chance)
 
-    def follow_pods(self, timeline: Timeline) -> None:
+    def follow_nodes(self, timeline: Timeline) -> None:
         if self.source in (Aspect.LIVE, Aspect.SEND):  # other trials are only samples
             self._paths = {shard: pod_paths(self.scope, shard, timeline) for shard in self.shards}
+        elif self.source in (Aspect.CONNECT, Aspect.READ) and self.shards <= timeline.balanced:
+            self._is_sampled = True
+            # Most successes are at other nodes, so the recovery must rule out the share of all calls.
+            if share := overall_loss(self.scope):
+                self._recovery.assume(share)
 
     def is_shared(self, trial: TrialRecord) -> bool:
         """Return True in the place of another incident, whose cause may have failed the trial."""
@@ -367,6 +375,8 @@ class Symptom:
     def _is_affected(self, trial: TrialRecord) -> bool:
         if trial.shows(self.alarm) and self.is_shared(trial):  # a success there counts for both
             return False
+        if self._is_sampled:
+            return trial.labels.shard in self.shards
         if paths := self._paths.get(trial.labels.shard):
             is_on_path = any(path.is_taken_by(trial.labels) for path in paths)
             if is_on_path or trial.shows(self.alarm) is False:

@@ -6,6 +6,9 @@ Such a call tests one function of a node that otherwise works. Two rules keep re
     and the trials of the session report that.
 *   The failures of a shard in the first `down_s` seconds of a burst count once, because one disturbance fails all calls that it meets.
 
+Once attempts to connect have kept failing for that whole wait, and no session has ended, no drain explains
+them. They then count without a further wait. The next run continues that time.
+
 A load balancer stops using a node that drains. So the refusals of a named node behind one need not wait any
 longer once they have gone on for `REFUSING` times `down_s`.
 
@@ -34,8 +37,9 @@ from canary.events import (
     Trial,
     Tried,
 )
+from canary.events.fleet_memory import Refusals
 from canary.judge.failed_calls import GAP_MAX_S
-from canary.judge.ledger.reached import ReachedNodes, answering_node
+from canary.judge.ledger.reached import IN_A_ROW, FailureRow, ReachedNodes, answering_node
 from canary.judge.ledger.sessions import Presence
 
 
@@ -74,6 +78,8 @@ class _Series:
     burst_began_at: float = -inf
     failed_at: float = -inf
     reached: ReachedNodes = field(default_factory=ReachedNodes)
+    row: FailureRow = field(default_factory=FailureRow)
+    kept_until: float = -inf
 
 
 class CallJudge:
@@ -91,8 +97,46 @@ class CallJudge:
         self._unread: dict[tuple[CanaryName, Oracle], float] = {}
         """The canaries and oracles whose last read failed, and when."""
         self._stalled_at = -inf
+        self._stored: dict[str, dict[str, Refusals]] = {}
+        self._earlier: dict[str, dict[str, Refusals]] = {}
+        """Those of the run before, until the first call or period of this one."""
+        self._wall_offset_s = 0.0
+
+    def resume(self, stored: dict[str, dict[str, Refusals]], wall_offset_s: float) -> None:
+        """Continue with `FleetMemory.refusals`, and update it in place from now on."""
+        self._stored, self._earlier, self._wall_offset_s = stored, dict(stored), wall_offset_s
+
+    def is_undecided(self, shard: str) -> bool:
+        """Return True if failed attempts to connect are still held, or were so in the run before."""
+        series = self._series.get((shard, Aspect.CONNECT))
+        return shard in self._earlier or (series is not None and bool(series.held))
+
+    def _take_over(self, now: float) -> None:
+        self._stored.clear()
+        for shard, places in self._earlier.items():
+            series = self._series[shard, Aspect.CONNECT] = _Series(kept_until=now + GAP_MAX_S)
+            for node, refusals in places.items():
+                first_at = refusals.first_wall - self._wall_offset_s
+                if node == UNKNOWN:
+                    series.row = FailureRow(first_at, earlier=refusals.number)
+                else:
+                    series.reached.resume(node, first_at, refusals.number)
+        self._earlier = {}
+
+    def _store(self, shard: str, series: _Series, now: float) -> None:
+        places = series.reached.refusing()
+        if series.row.number and (series.held or now < series.row.last_at + self._down_s):
+            places[UNKNOWN] = series.row.first_at, series.row.earlier + series.row.number
+        self._stored.pop(shard, None)
+        if places:
+            offset_s = self._wall_offset_s
+            self._stored[shard] = {
+                node: Refusals(at + offset_s, count) for node, (at, count) in places.items()
+            }
 
     def observe(self, call: Tried) -> list[Trial]:
+        if self._earlier:
+            self._take_over(call.at)
         presence = self._presences.get(call.canary)
         if presence is None or call.excused or call.remedy:
             return []
@@ -109,7 +153,11 @@ class CallJudge:
                     return []  # a replay that works does not show that the history works again
         held, key = _Held(call, self._end_of(call, presence)), (presence.canary.shard, call.aspect)
         series = self._series.setdefault(key, _Series()) if call.error else self._series.get(key)
-        if series and presence.canary.is_balanced:
+        if series and call.error:
+            series.row = series.row.after(call, self._down_s)
+            series.kept_until = call.at + max(self._down_s, GAP_MAX_S)
+        # An outsider opens no channel, so it may connect where no user can.
+        if series and presence.canary.is_balanced and (call.error or presence.canary.member):
             series.reached.observe(call, held.end.node)
         if series and (call.error or series.held):
             series.held.append(held)
@@ -141,32 +189,71 @@ class CallJudge:
 
         if isinstance(fact, Stalled):
             self._stalled_at = max(self._stalled_at, fact.at)
-        for series in self._series.values():
+        for (shard, _), series in self._series.items():
             series.held = deque(held for held in series.held if not explains(held.call))
+            if self._interrupts(fact, shard):
+                series.row = FailureRow()
+
+    def _interrupts(self, fact: Detached | Stalled, shard: str) -> bool:
+        if isinstance(fact, Stalled):
+            return True
+        presence = self._presences.get(fact.canary)
+        return fact.attempt is None and presence is not None and presence.canary.shard == shard
 
     def advance(self, now: float) -> list[Trial]:
+        if self._earlier:
+            self._take_over(now)
         trials = []
         for (shard, aspect), series in list(self._series.items()):
-            outlasted_at = now - CALL_RULES[aspect].outlast * self._down_s
-            while series.held:
-                held = series.held[0]
-                is_lasting = self._is_lasting(held, series)
-                must_wait = held.call.error and held.call.at > outlasted_at and not is_lasting
-                if must_wait and not any(self._is_lasting(later, series) for later in series.held):
-                    break
-                series.held.popleft()
-                if must_wait:
-                    continue  # a failure that is in doubt must not delay those that are certain
-                is_alive = self._presences[held.call.canary].alive_at > held.call.at
-                if not held.call.error:
-                    trials.append(self._trial(held, now))
-                elif (is_alive or is_lasting) and self._counts(held.call, series, is_lasting):
-                    trial = self._trial(self._located(held, shard, series), now)
-                    is_persistent = is_lasting and series.reached.is_persistent(held.end.node)
-                    trials.append(replace(trial, is_persistent=is_persistent))
-            if not series.held and now > series.failed_at + max(self._down_s, GAP_MAX_S):
+            trials += self._release(shard, series, now)
+            if not series.held and now > series.kept_until:
                 del self._series[shard, aspect]
+                series = _Series()
+            if aspect is Aspect.CONNECT:
+                self._store(shard, series, now)
         return trials
+
+    def _release(self, shard: str, series: _Series, now: float) -> list[Trial]:
+        """Return the trials of the held calls that need not wait any longer."""
+        trials = []
+        while series.held:
+            held = series.held[0]
+            must_wait = self._must_wait(held, series, now)
+            if must_wait and not any(self._is_lasting(later, series) for later in series.held):
+                break
+            series.held.popleft()
+            if must_wait:
+                continue  # a failure that is in doubt must not delay those that are certain
+            if not held.call.error:
+                trials.append(self._trial(held, now))
+            elif trial := self._failed_trial(held, shard, series, now):
+                trials.append(trial)
+        return trials
+
+    def _failed_trial(self, held: _Held, shard: str, series: _Series, now: float) -> Trial | None:
+        """Return the trial of a failure that has waited, or None if it does not count."""
+        is_lasting = self._is_lasting(held, series)
+        if not (is_lasting or self._is_alive(held)):
+            return None
+        spans_runs = series.row.earlier >= IN_A_ROW and self._has_outlasted_drain(series)
+        if not self._counts(held.call, series, is_lasting or spans_runs):
+            return None
+        is_persistent = spans_runs or (is_lasting and series.reached.is_persistent(held.end.node))
+        return replace(self._trial(self._located(held, shard, series), now), is_persistent=is_persistent)
+
+    def _has_outlasted_drain(self, series: _Series) -> bool:
+        return series.row.last_at > series.row.first_at + CALL_RULES[Aspect.CONNECT].outlast * self._down_s
+
+    def _must_wait(self, held: _Held, series: _Series, now: float) -> bool:
+        call = held.call
+        wait_s = CALL_RULES[call.aspect].outlast * self._down_s
+        if not call.error or call.at <= now - wait_s or self._is_lasting(held, series):
+            return False
+        is_certain = call.aspect is Aspect.CONNECT and self._has_outlasted_drain(series)
+        return not (is_certain and self._is_alive(held))
+
+    def _is_alive(self, held: _Held) -> bool:
+        return self._presences[held.call.canary].alive_at > held.call.at
 
     def _is_lasting(self, held: _Held, series: _Series) -> bool:
         return bool(held.call.error) and series.reached.is_refusing(held.end.node, REFUSING * self._down_s)
@@ -191,7 +278,18 @@ class CallJudge:
         call, presence = held.call, self._presences[held.call.canary]
         failed = CALL_RULES[call.aspect].kind if call.error else None
         labels, at = Labels(presence.canary.shard, held.end, held.end), max(call.at, now)
-        return Trial(call.aspect, failed, presence.route, call.at, at, labels, None, self._reason(call))
+        is_slow = call.is_slow and call.code is None  # a read beyond its timeout has the code for that
+        return Trial(
+            call.aspect,
+            failed,
+            presence.route,
+            call.at,
+            at,
+            labels,
+            None,
+            self._reason(call),
+            is_slow=is_slow,
+        )
 
     def _reason(self, call: Tried) -> str:
         if not call.error or call.oracle is None:

@@ -113,7 +113,7 @@ class Ledger:
         self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s, own_periods_s)
         self._round_trips = RoundTrips()
         self._presences = self._sessions.presences
-        self._calls = CallJudge(self._presences, session_down_s)
+        self.calls = CallJudge(self._presences, session_down_s)
         self._remote_senders = tuple(remote_senders)
         self._senders = self._senders_of(routes)
         self._send_places = SendPlaces()
@@ -215,7 +215,7 @@ class Ledger:
                 self._advance_entry(entry, now)
         if self._sessions.period_ends_at <= now:
             out += self._sessions.advance_all(now)
-            out += self._calls.advance(now)
+            out += self.calls.advance(now)
         return out
 
     def next_deadline(self) -> float | None:
@@ -271,7 +271,7 @@ class Ledger:
                 if fact.node:
                     visited.move_sender(fact.node, fact.build)
             case Tried():
-                self._out += self._calls.observe(fact)
+                self._out += self.calls.observe(fact)
             case Attached():
                 self._sessions.observe(fact)
             case Withdrawn():
@@ -281,11 +281,11 @@ class Ledger:
                     self._excuse_receiver(ending)
             case Detached():
                 self._sessions.observe(fact)
-                self._calls.excuse(fact)
+                self.calls.excuse(fact)
                 self._excuse_receiver(fact)
             case Stalled(at, _, reason, cause):
                 self._sessions.observe(fact)
-                self._calls.excuse(fact)
+                self.calls.excuse(fact)
                 self._excuse_all(at, reason)
                 if cause is StallCause.OVERLOAD:
                     self._overloaded_at = at

@@ -26,6 +26,22 @@ def answering_node(call: Tried, known: Container[str]) -> str:
     return UNKNOWN if may_be_group or call.node == "<NOSRV>" else call.node
 
 
+class FailureRow(NamedTuple):
+    """Failed calls to one shard that have followed each other closely, at whichever nodes."""
+
+    first_at: float = inf
+    last_at: float = -inf
+    number: int = 0
+    earlier: int = 0
+    """Those in earlier runs. `number` has only those of this one."""
+
+    def after(self, failure: Tried, gap_s: float) -> "FailureRow":
+        """Return the row with a further failure. One that begins over `gap_s` later begins a new row."""
+        if self.number and failure.began_at > self.last_at + gap_s:
+            return FailureRow(failure.at, failure.at, 1)
+        return FailureRow(min(self.first_at, failure.at), failure.at, self.number + 1, self.earlier)
+
+
 class _Refusals(NamedTuple):
     first_at: float
     last_at: float
@@ -51,6 +67,14 @@ class ReachedNodes:
             put_bounded(self._accepted, node, self._accepted[node] + 1, NODES_MAX)
             self._refused.pop(node, None)
             self._accepted_at = call.at
+
+    def resume(self, node: str, first_at: float, number: int) -> None:
+        """Continue the refusals of an earlier run. They count only if the node refuses again."""
+        self._refused[node] = _Refusals(first_at, -inf, number)
+
+    def refusing(self) -> dict[str, tuple[float, int]]:
+        """Return the nodes whose last answer in this run was a refusal, with the arguments of `resume`."""
+        return {node: (row.first_at, row.number) for node, row in self._refused.items() if row.last_at > -inf}
 
     def is_refusing(self, node: str, longer_than_s: float) -> bool:
         """Return True if the last answer of this node was a refusal, and any node has refused for so long.

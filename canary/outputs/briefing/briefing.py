@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     UNKNOWN,
+    Activity,
     Incident,
     Kind,
     Pattern,
@@ -17,6 +18,7 @@ from canary.events import (
     Topology,
 )
 from canary.functions import TEXT
+from canary.judge.coverage import vacancy_text
 from canary.judge.incident.phases import phase_of
 from canary.judge.place.place import Place, incident_place, scope_place
 from canary.judge.place.suspects import described_parts
@@ -68,6 +70,8 @@ class Briefing(Struct, frozen=True, kw_only=True):
     """Once the failure has stopped: what else failed, the builds that are gone, and the retested nodes."""
     maintenance: str = ""
     """Why no alert was sent."""
+    untested: str = ""
+    """How many known nodes have no test client, while the failure lasts."""
 
     @property
     def row_lines(self) -> list[str]:
@@ -78,7 +82,7 @@ class Briefing(Struct, frozen=True, kw_only=True):
     @property
     def notes(self) -> list[str]:
         """The lines below the rows."""
-        notes = self.where, self.changed, self.ending, self.next_step, self.maintenance
+        notes = self.where, self.untested, self.changed, self.ending, self.next_step, self.maintenance
         return [line for line in notes if line]
 
     @property
@@ -122,6 +126,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     where = place_text(place, incident.has_stopped, with_builds=not changed)
     if coverage := incident.coverage:
         where = f"Where: only {names_text(coverage.nodes)} reached. A failure elsewhere would not be noticed."
+    vacant = incident.vacant_nodes
     has_headline_of_end = incident.recovering or incident.closed_in_doubt
     held = f"No alert was sent, because it began during maintenance: {quoted(incident.maintenance)}."
     return Briefing(
@@ -136,6 +141,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         next_step=advice_text(advice, findings),
         advice=advice,
         ending=sentences(further_failures_text(incident), ending_text(incident, place)),
+        untested="" if incident.has_stopped else vacancy_text(vacant.missed, vacant.total),
         maintenance=held if incident.alerted_wall is None else "",
     )
 
@@ -158,6 +164,9 @@ def findings_of(incident: Incident) -> Findings:
         unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
         has_no_session=any(one.kind is Kind.DETACHED and one.share == 1 for one in result_rows(incident)),
+        connect_row=next((row for row in result_rows(incident) if row.activity is Activity.CONNECT), None),
+        sessions=incident.sessions,
+        is_alert=True,
     )
 
 

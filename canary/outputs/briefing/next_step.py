@@ -1,7 +1,6 @@
 """The table that chooses the next step from measured facts. The first row that fits decides.
 
-If no row fits, an alert has no next step, and its runbook remains. `make reference` copies the table into the
-manual.
+An alert always has a next step. `make reference` copies the table into the manual.
 """
 
 from collections.abc import Callable, Sequence
@@ -61,6 +60,9 @@ class Action(Word):
     TEST_OLD_CLIENT = "test-old-client"
     CHECK_TEST_CLIENTS = "check-test-clients"
     REACH_MORE_NODES = "reach-more-nodes"
+    CHECK_PROXY = "check-proxy"
+    AWAIT_TESTS = "await-tests"
+    READ_CHAT_LOGS = "read-chat-logs"
 
 
 WORDS = {
@@ -95,10 +97,14 @@ WORDS = {
     Action.TEST_OLD_CLIENT: "check a client that has stayed connected, or make all clients reconnect",
     Action.CHECK_TEST_CLIENTS: "check that the test clients can connect and send",
     Action.REACH_MORE_NODES: "",
+    Action.CHECK_PROXY: "check the proxy in front of the chat, and whether each node accepts connections",
+    Action.AWAIT_TESTS: "wait for canary's next message, which shows whether removing {names} has helped",
+    Action.READ_CHAT_LOGS: "read the chat's logs from when this began, and find what changed then",
 }
 """`{names}` stands for the names of the advice."""
 
 _BY_A_NETWORK = frozenset({ErrorClass.TIMEOUT, ErrorClass.CONNECTION_REFUSED, ErrorClass.CLOSED})
+_WITH_OWN_CAUSE = frozenset({ErrorClass.CERTIFICATE, ErrorClass.NAME_NOT_FOUND, ErrorClass.LOGIN})
 _WITH_SHARED_PARTS = frozenset({Action.CHECK_SERVERS, Action.CHECK_SHARED, Action.CHECK_NODE_LINKS})
 
 
@@ -133,6 +139,19 @@ class Findings(NamedTuple):
     """True if the row for connect shows that all test clients have lost their sessions."""
     doubted_steps: tuple[str, ...] = ()
     """In a spot check of a described chat: the steps in which a mistake would cause the failure."""
+    is_alert: bool = False
+    """False in a spot check, which has steps of its own where no row fits."""
+    connect_row: ResultRow | None = None
+    sessions: int = 0
+    """How many the test clients hold."""
+
+    @property
+    def may_be_at_limit(self) -> bool:
+        """Whether new connections fail at one address, and neither a node nor their error explains that."""
+        row = self.connect_row
+        if row is None or not row.failed or not self.topology.is_balanced or self.place.nodes:
+            return False
+        return self.sessions > 0 and (row.code is None or row.code.error_class not in _WITH_OWN_CAUSE)
 
     @property
     def error_class(self) -> ErrorClass | None:
@@ -147,8 +166,7 @@ Names = Sequence[str] | None
 
 class Step(NamedTuple):
     condition: str
-    action: Action | None
-    """None if there must be no next step."""
+    action: Action
     names: Callable[[Findings], Names]
 
 
@@ -254,6 +272,10 @@ def _fails_everywhere(now: Findings) -> Names:
     return _if(any(one.is_everywhere for one in paths) or (is_total and not paths))
 
 
+def _alerts_for_connections(now: Findings) -> Names:
+    return _if(now.is_alert and now.row is not None and now.row.activity is Activity.CONNECT)
+
+
 STEPS = (
     Step("canary reaches too few nodes", Action.REACH_MORE_NODES, lambda now: _if(now.coverage)),
     Step("it is closed, and no test has shown a repair", Action.TEST_NODES, _nodes_in_doubt),
@@ -276,7 +298,11 @@ STEPS = (
     _error_step(ErrorClass.CERTIFICATE, Action.RENEW_CERTIFICATE),
     _error_step(ErrorClass.NAME_NOT_FOUND, Action.CHECK_DNS),
     Step("the failing nodes got a suspect build", Action.ROLL_BACK, lambda now: now.suspects.running or None),
-    Step("the suspect builds are gone, and not tested since", None, lambda now: now.suspects.gone or None),
+    Step(
+        "the suspect builds are gone, and not tested since",
+        Action.AWAIT_TESTS,
+        lambda now: now.suspects.gone or None,
+    ),
     Step("some accounts fail on every node", Action.CHECK_ACCOUNTS, lambda now: _if(now.place.users)),
     Step("a rate limit refuses heartbeats, or ends their sessions", Action.SLOW_DOWN, _limits_heartbeats),
     _error_step(ErrorClass.RATE_LIMIT, Action.CHECK_RATE_LIMIT),
@@ -312,6 +338,8 @@ STEPS = (
         _function_everywhere,
     ),
     Step("all tested nodes fail, or every recent test", Action.CHECK_SHARED, _fails_everywhere),
+    Step("new connections fail, in an alert", Action.CHECK_PROXY, _alerts_for_connections),
+    Step("any other alert", Action.READ_CHAT_LOGS, lambda now: _if(now.is_alert)),
 )
 
 
@@ -320,7 +348,7 @@ def advice_for(findings: Findings) -> Advice | None:
     for step in STEPS:
         if (names := step.names(findings)) is not None:
             to_build = findings.suspects.before if step.action is Action.ROLL_BACK else ""
-            return Advice(step.action, tuple(names), to_build) if step.action else None
+            return Advice(step.action, tuple(names), to_build)
     return None
 
 
@@ -336,6 +364,8 @@ def advice_text(advice: Advice | None, findings: Findings) -> str:
         words += f" to {advice.to_build}"
     if advice.action in _WITH_SHARED_PARTS and (parts := findings.topology.shared_parts):
         words += f" ({parts})"
+    if findings.may_be_at_limit:
+        words += f". Canary holds {findings.sessions} connections; if that reaches a limit, set `canaries`"
     return one_line(f"Next: {words}.")
 
 

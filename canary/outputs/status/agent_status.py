@@ -28,6 +28,7 @@ from canary.judge.coverage import (
     forbids_green,
     gaps_clause,
     gaps_of_canaries,
+    vacancy_text,
     warning_text,
     why_not_green,
 )
@@ -218,7 +219,7 @@ class AgentStatus(Struct, frozen=True):
     """The counts from which `reach` is computed, and the deliveries that were not watched."""
     window_s: float = RECENT_S
     untested: tuple[str, ...] = ()
-    """A warning for each shard on which delivery between nodes is not tested."""
+    """A warning for each shard on which delivery between nodes, or a known node, is not tested."""
     alerts: tuple[AlertStatus, ...] = ()
     """The keys of its alerts at PagerDuty, for its peers."""
     external_url: str = ""
@@ -355,6 +356,12 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         text = f"{clause[0].upper()}{clause[1:]}. Otherwise {text[0].lower()}{text[1:]}"
     gaps = beside_incidents(gaps, incidents)
     lasting_gaps = [gap for gap in gaps if not (gap.untested and agent_state == STARTING)]
+    with_gap = {gap.shard for gap in gaps}
+    vacancies = [
+        f"{shard}: {vacancy_text(reached.vacant, reached.known)}"
+        for shard, reached in sorted(state.reached.items())
+        if reached.vacant and shard not in with_gap and agent_state != STARTING
+    ]
     return AgentStatus(
         reload_problem=about.reload_problem,
         is_recovering=agent_state in (PAGE, TICKET) and all_recover(incidents),
@@ -389,7 +396,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         clock_since_wall=None if state.clock is None else state.clock.since_at + state.wall_offset_s,
         deliveries=total(recent),
         window_s=state.availability.window_s,
-        untested=tuple(one_line(warning_text(gap)) for gap in lasting_gaps),
+        untested=(*(one_line(warning_text(gap)) for gap in lasting_gaps), *vacancies),
         **vars(about.coordination),
     )
 

@@ -9,14 +9,16 @@ import pytest
 import trio
 
 from canary.drivers import AttachError
+from canary.drivers.codes import http_code
 from canary.events import UNKNOWN, Attached, Detached, NodesReached, Tried
 from canary.fleet.client import Client, keep_sessions
 from canary.fleet.coverage import Coverage
 from canary.fleet.placement.placements import Placements
 from canary.fleet.placement.rules import SessionFacts
+from canary.fleet.placement.schedule import FAILING_EVERY_S, SEARCH_EVERY_S, SEARCH_S
 from canary.judge.extra_budget import Budget
 from canary.judge.turns import STAY_S, TURN_S, search_s
-from canary.plan import make_plan
+from canary.plan import CONNECT_MIN_S, make_plan
 from tests.fleet.planned import PlannedSession
 from tests.support.one_address import one_address
 
@@ -34,15 +36,25 @@ class Stage:
             for canary in self.plan.canaries
         ]
         self.told, self.kept, self.tested_at = [], set(), -1.0
-        self.failing = set()
+        self.failing, self.is_connect_in_doubt = set(), False
         self.has_lost_witness, self.has_failure = True, False
         self.attempts = self.open = self.most_open = 0
 
     async def start(self, nursery: trio.Nursery) -> "Stage":
-        placements = Placements(self.plan, self.clients, self, {}, {}, is_check=False, keeps_sessions=False)
+        placements = Placements(
+            self.plan,
+            self.clients,
+            self,
+            {},
+            {},
+            {"chat": self.budget},
+            lambda _: self.is_connect_in_doubt,
+            is_check=False,
+            keeps_sessions=False,
+        )
         nursery.start_soon(keep_sessions, self.clients, nursery)
         await trio.sleep(0.1)
-        await placements.start(nursery, {"chat": self.budget}, Random(1))
+        await placements.start(nursery, Random(1))
         Coverage(self.plan, placements, None, {}, self.tell).start(nursery)
         return self
 
@@ -135,12 +147,13 @@ async def test_without_the_key_canaries_spread_once_a_second_node_has_shown(auto
 
 
 @pytest.mark.parametrize("node", ["a", UNKNOWN])
-async def test_without_the_key_or_a_second_node_there_are_only_the_regular_renewals(
+async def test_without_the_key_or_a_second_node_only_the_regular_renewals_replace_a_session(
     autojump_clock, nursery, node
 ):
     stage = await Stage(lambda: node).start(nursery)
     await trio.sleep(360)
-    assert stage.attempts == len(stage.of(Attached)) == 3 * 3
+    assert len(stage.of(Attached)) == 3 * 3
+    assert 360 / (CONNECT_MIN_S + 1) < len(stage.of(Tried)) <= 360 / CONNECT_MIN_S + 2 * 3
 
 
 async def test_three_canaries_visit_ten_nodes(autojump_clock, nursery):
@@ -166,14 +179,14 @@ async def test_too_few_nodes_are_reported_at_once_and_the_search_goes_on_slowly(
     assert [fact.nodes for fact in stage.of(NodesReached)] == [("a",)]
     stage.attempts = 0
     await trio.sleep(180)
-    assert stage.attempts <= 180 / TURN_S + 3
+    assert stage.attempts <= 180 / CONNECT_MIN_S + 180 / TURN_S + 3
     stage.choose = cycle("abc").__next__
     await trio.sleep(30)
     assert (stage.nodes, stage.of(NodesReached)[-1].nodes) == ("abc", ("a", "b", "c"))
 
 
-async def without_node_c(nursery: trio.Nursery, renew_s: float = 180.0) -> Stage:
-    stage = await Stage(cycle("abc").__next__, "min_nodes = 3", renew_s).start(nursery)
+async def without_node_c(nursery: trio.Nursery, renew_s: float = 180.0, lines: str = "") -> Stage:
+    stage = await Stage(cycle("abc").__next__, f"min_nodes = 3\n{lines}", renew_s).start(nursery)
     await trio.sleep(3)
     stage.choose = cycle("ab").__next__
     next(client for client in stage.clients if client.node == "c").move()
@@ -208,7 +221,8 @@ async def test_a_refusal_during_a_restart_hardly_delays_the_search(autojump_cloc
 async def test_only_a_rate_limit_pauses_the_search_for_a_restarted_node(
     autojump_clock, nursery, shrink, is_found
 ):
-    stage = await without_node_c(nursery, renew_s=3600.0)  # a regular renewal could find it too
+    # A regular renewal or test could find it too.
+    stage = await without_node_c(nursery, renew_s=3600.0, lines='connect_every = "1h"')
     await trio.sleep(5)
     shrink(stage.budget, trio.current_time())
     await trio.sleep(0.1)
@@ -226,7 +240,11 @@ async def test_lasting_strain_slows_the_search_for_a_restarted_node(autojump_clo
     assert 0 < stage.attempts <= 45
 
 
-@pytest.mark.parametrize(("choose", "most"), [(refuse, 15), (lambda: "a", 130)], ids=["refused", "in vain"])
+@pytest.mark.parametrize(
+    ("choose", "most"),
+    [(refuse, 15 + 3 * 60 / SEARCH_EVERY_S), (lambda: "a", 130)],
+    ids=["refused", "in vain"],
+)
 async def test_the_search_for_a_restarting_node_slows_down(autojump_clock, nursery, choose, most):
     stage = await without_node_c(nursery)
     stage.choose, stage.attempts = choose, 0
@@ -243,16 +261,29 @@ async def test_a_canary_is_back_within_seconds_on_a_node_that_was_down_for_a_min
     assert stage.nodes == "abc"
 
 
-async def test_a_refused_candidate_slows_the_search(autojump_clock, nursery):
-    def refuse_after_three() -> str:
-        if stage.attempts > 3:
-            raise AttachError("HTTP 503")
-        return "a"
+@pytest.mark.parametrize("is_in_doubt", [False, True])
+async def test_refusals_bring_quick_tests_for_a_minute(autojump_clock, nursery, is_in_doubt):
+    stage = await Stage(cycle("abc").__next__, "min_nodes = 3").start(nursery)
+    stage.choose, stage.attempts, stage.is_connect_in_doubt = refuse, 0, is_in_doubt
+    await trio.sleep(CONNECT_MIN_S + 2 + SEARCH_S)
+    assert 0.8 < stage.attempts / (3 * SEARCH_S / SEARCH_EVERY_S) < 1.1
+    stage.attempts = 0
+    if not is_in_doubt:
+        stage.choose = cycle("abc").__next__
+    await trio.sleep(100)
+    every_s = FAILING_EVERY_S / 3 if is_in_doubt else CONNECT_MIN_S
+    assert 100 / (every_s + 1) <= stage.attempts <= 100 / every_s + 6
 
-    stage = Stage(refuse_after_three, "min_nodes = 3")
-    await stage.start(nursery)
+
+async def test_a_rate_limit_speeds_up_no_test_and_an_empty_budget_stops_none(autojump_clock, nursery):
+    def limit() -> str:
+        stage.budget.empty(trio.current_time())
+        raise AttachError("HTTP 429", code=http_code(429))
+
+    stage = await Stage(cycle("abc").__next__, "min_nodes = 3").start(nursery)
+    stage.choose, stage.attempts = limit, 0
     await trio.sleep(60)
-    assert stage.attempts - 3 <= 60 / TURN_S + 3
+    assert 60 / (CONNECT_MIN_S + 1) <= stage.attempts <= 60 / CONNECT_MIN_S + 3
 
 
 @pytest.mark.parametrize("serves_newest_session", [False, True])
@@ -265,7 +296,7 @@ async def test_a_kept_session_stays_and_connecting_is_tested_if_that_spares_it(
     await stage.start(nursery)
     await trio.sleep(180)
     assert len(stage.of(Attached)) == stage.open == 3
-    assert len(stage.of(Tried)) == (0 if serves_newest_session else 3)
+    assert bool(stage.of(Tried)) is not serves_newest_session
 
 
 async def test_the_search_for_a_failure_replaces_tested_sessions_by_any_other(autojump_clock, nursery):

@@ -180,12 +180,12 @@ def test_the_end_of_rare_probes_that_come_together_is_announced_with_their_pace(
     assert len(set(announced)) <= 2
 
 
-def test_from_a_rollback_until_the_next_test_there_is_no_step_and_that_is_no_news():
+def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_news():
     before, after = (state_at(idle_sessions_fixed("v1"), at) for at in (699, 702))
     assert briefing(before).next_step == "Next: roll back b7."
     assert after.is_failing
     assert briefing(after).changed.endswith("b7 is gone, and not tested since.")
-    assert briefing(after).advice is None
+    assert briefing(after).next_step.startswith("Next: wait for canary's next message")
     assert News.CHANGED not in news(before, after)
 
 

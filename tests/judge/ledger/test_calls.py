@@ -165,3 +165,34 @@ def test_the_fourth_failure_in_a_row_at_one_node_is_persistent(accepting, persis
     for at in range(1, 100, 20):
         trials += connect(rig, at, "n4", "refused") + connect(rig, at + 1, accepting)
     assert [one.due_at for one in trials if one.is_persistent] == persistent_at
+
+
+@pytest.mark.parametrize(("session_ends", "first_counted_at"), [(False, 33), (True, 43)])
+def test_failures_that_outlast_any_drain_count_without_a_further_wait(session_ends, first_counted_at):
+    rig, counted_at = Rig(), []
+    for at in range(1, 50, 2):
+        if session_ends and at == 25:
+            rig.calls.excuse(Detached(ONE, at, "going away"))
+        counted_at += [at for trial in connect(rig, at, UNKNOWN, "refused") if trial.due_at > 11]
+    assert counted_at[0] == first_counted_at
+
+
+@pytest.mark.parametrize("node", ["n4", UNKNOWN])
+def test_the_next_run_continues_the_failures_that_have_waited(node):
+    stored, first, second, third = {}, Rig(), Rig(), Rig()
+    first.calls.resume(stored, wall_offset_s=0.0)
+    assert [trial for at in range(1, 5) for trial in connect(first, at, node, "refused")] == []
+    second.calls.resume(stored, wall_offset_s=900.0)
+    assert second.calls.is_undecided("chat")
+    assert [trial.is_persistent for trial in connect(second, 1.0, node, "refused")] == [True]
+    third.calls.resume(stored, wall_offset_s=1800.0)
+    connect(third, 1.0, "n2")
+    assert stored == {}
+
+
+def test_the_session_of_an_outsider_does_not_end_the_refusals_of_a_node():
+    rig, outsider = Rig(), Canary(CanaryName("outsider"), "eu", "chat", "http://chat", False, member=False)
+    rig.presences[outsider.name] = Presence.of(outsider)
+    connect(rig, 1.0, "n4", "refused")
+    rig.calls.observe(Tried(outsider.name, Aspect.CONNECT, 8.0, 8.1, node="n4"))
+    assert len(connect(rig, 18.0, "n4", "refused")) == 2

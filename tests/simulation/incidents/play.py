@@ -1,6 +1,8 @@
 """Runs one whole agent through a script in virtual time, and collects what it publishes."""
 
 import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -77,16 +79,32 @@ def play(script: Script, seed: int, operator: type[Operator] = Operator) -> Play
 async def _play(
     played: Played, operator_type: type[Operator], random: Random, clock: VirtualClock, journal: Path
 ) -> None:
+    chat = Chat(played.script.nodes, Random(random.random()), clock)
+    operator = operator_type(played.script, chat, Random(random.random()))
+    async with running_agent(played, chat, random, journal, CONFIGURATION):
+        await operator.play()
+        with trio.move_on_after(RESOLVED_WITHIN_S):
+            await trio.sleep(AFTERMATH_S)
+            while played.is_alert_open:  # noqa: ASYNC110 - the time is virtual
+                await trio.sleep(POLL_S)
+    played.faults, played.deliveries = operator.faults, chat.deliveries
+
+
+@asynccontextmanager
+async def running_agent(
+    played: Played, chat: Chat, random: Random, journal: Path, configuration: str
+) -> AsyncIterator[None]:
+    """Run an agent during the block, and add what it publishes to `played`."""
+
     async def receive(request: httpx.Request) -> httpx.Response:
         status = await machine.status() if machine.site else {}
         played.messages.append(Message(trio.current_time(), json.loads(request.content), status))
         return httpx.Response(202, stream=httpx.ByteStream(b"{}"))
 
-    chat, stop = Chat(played.script.nodes, Random(random.random()), clock), trio.Event()
-    operator = operator_type(played.script, chat, Random(random.random()))
+    stop = trio.Event()
     machine = _Machine("m0", chat, random, journal.parent, receive, drivers=chat)
     PROCESS.set(Process(machine))
-    config = parse(CONFIGURATION, {"KEY": "a" * 44}, str, {CAPABILITIES.name: CAPABILITIES})
+    config = parse(configuration, {"KEY": "a" * 44}, str, {CAPABILITIES.name: CAPABILITIES})
     agent = Agent(
         make_plan(config, random),
         random,
@@ -100,10 +118,5 @@ async def _play(
     async with trio.open_nursery() as nursery:
         with supervising(played.bugs.append, Random(0)):
             nursery.start_soon(run_agent, agent)
-        await operator.play()
-        with trio.move_on_after(RESOLVED_WITHIN_S):
-            await trio.sleep(AFTERMATH_S)
-            while played.is_alert_open:  # noqa: ASYNC110 - the time is virtual
-                await trio.sleep(POLL_S)
+        yield
         stop.set()
-    played.faults, played.deliveries = operator.faults, chat.deliveries

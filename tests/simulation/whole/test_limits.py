@@ -12,7 +12,7 @@ from tests.simulation.whole.one_address import limit_lines
 from tests.simulation.whole.operations import add_node, cut_off
 from tests.simulation.whole.play import Run, simulated
 from tests.simulation.whole.scheduled import pages_of
-from tests.simulation.whole.test_sessions import balanced, covered
+from tests.simulation.whole.scripts import balanced, covered
 
 pytestmark = pytest.mark.slow
 

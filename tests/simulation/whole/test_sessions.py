@@ -12,21 +12,11 @@ from tests.simulation.whole.deployment import ChatShape, Sending
 from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.one_address import limit_lines
 from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node, restart_in_turn
-from tests.simulation.whole.play import Options, Run, simulated
+from tests.simulation.whole.play import Run, simulated
 from tests.simulation.whole.scheduled import pages_of
-from tests.simulation.whole.scripts import options
+from tests.simulation.whole.scripts import balanced, covered
 
 pytestmark = pytest.mark.slow
-
-
-def balanced(policy: str = "round robin", **changes: object) -> Options:
-    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3",))
-    return replace(options(agents=1, nodes=3, renew_s=180.0, poll_s=8.0, speedup=1, chat=chat), **changes)
-
-
-def covered(run: Run) -> int:
-    nodes = run.site.stage.world.in_service("s0")
-    return sum(any(one.canary.member for one in node.sessions) for node in nodes)
 
 
 @pytest.mark.parametrize(

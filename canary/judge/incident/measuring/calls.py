@@ -12,6 +12,10 @@ from canary.judge.timeline import Timeline, restarts
 CALLS_S = (30.0, 60.0)
 """Calls and dropped sessions are rare, so they count for this long: without an alarm, and with one."""
 
+RETEST_S, RETESTED_MIN = CALLS_S[0] - 5.0, 3
+"""During an alarm, the fleet repeats these calls shortly before their results leave the row. It uses a canary
+for each planned sender, and at least so many."""
+
 ROUND_S = 10.0
 """During an alarm, a client counts as failed if one of its calls in a round of this length has."""
 

@@ -1,0 +1,122 @@
+"""Decides when canary tests whether clients can connect.
+
+A test is a short session beside the one that a canary keeps. It also finds nodes and shows drains. Any other
+new session of a member counts as a test too. The regular tests have a fixed pace. The extra ones follow a
+failed attempt or an alarm, and the budget pays for them.
+"""
+
+from collections.abc import Callable, Sequence
+from math import inf
+
+import trio
+
+from canary.drivers.codes import is_rate_limit
+from canary.events import Tried
+from canary.fleet.client import Client
+from canary.judge.incident.measuring.calls import RETEST_S, RETESTED_MIN
+
+SEARCH_S, SEARCH_EVERY_S = 60.0, 2.0
+"""After the first failure at a place, each member tests at the second interval for the first time."""
+
+WORKING_EVERY_S, FAILING_EVERY_S = 5.0, 10.0
+"""The interval of a canary that has failed, after that search: after a success, and after a failure.
+
+The 24 successes that refute a total failure then take the default `resolve_hold`. A chat that refuses
+sessions is often overloaded."""
+
+
+class ConnectSchedule:
+    """For the canaries of one region on one shard.
+
+    Args:
+        every_s: the time between two regular tests. inf: there are none.
+        is_in_doubt: returns whether the judge has failed attempts that are undecided, suspected or paging.
+    """
+
+    def __init__(self, clients: Sequence[Client], every_s: float, is_in_doubt: Callable[[], bool]) -> None:
+        self._every_s, self._is_in_doubt = every_s, is_in_doubt
+        self._tried_at = dict.fromkeys(clients, -inf)
+        self._tested_at = now = trio.current_time()
+        senders = sum(client.canary.sends and client.is_serving for client in clients)
+        self._round_size = max(senders, RETESTED_MIN)
+        self._round_from = self._search_until = -inf
+        self._alarm_from = inf
+        self._is_failing: dict[Client, bool] = {}
+        """For each canary that has failed since the doubt began, whether its latest attempt has."""
+        self._failing_nodes: set[str] = set()
+        if is_in_doubt():  # since an earlier run
+            self._search_until = now + SEARCH_S
+            self._is_failing = {client: False for client in clients if client.is_serving}
+
+    def note_attempt(self, client: Client, began_at: float) -> None:
+        self._tried_at[client] = max(self._tried_at[client], began_at)
+        if client.canary.member:  # an outsider opens no channel, so it may connect where no user can
+            self._tested_at = max(self._tested_at, began_at)
+
+    def note_result(self, client: Client, attempt: Tried) -> None:
+        self.note_attempt(client, attempt.began_at)
+        if attempt.excused or is_rate_limit(attempt.code):
+            return  # a rate limit speeds up nothing, and the driver waits as long as the chat asks
+        if attempt.error or client in self._is_failing:
+            self._is_failing[client] = bool(attempt.error)
+        if attempt.error and attempt.node not in self._failing_nodes:
+            self._failing_nodes.add(attempt.node)
+            self._search_until = attempt.at + SEARCH_S
+
+    def request_round(self, from_at: float) -> None:
+        """Have some members test, unless enough have done so since this time."""
+        self._round_from = max(self._round_from, from_at)
+
+    def note_alarm(self, onset_at: float) -> None:
+        """Keep the results recent that an alert shows. Pass inf when the alarm is over."""
+        self._alarm_from = onset_at
+
+    def is_due(self, now: float) -> bool:
+        """Return True if a regular test is due."""
+        return now >= self._tested_at + self._every_s
+
+    def members(self) -> list[Client]:
+        """Return those with a session. The first has waited longest for its test."""
+        attached = (client for client in self._tried_at if client.canary.member and client.attached)
+        return sorted(attached, key=self._tried_at.__getitem__)
+
+    def is_searching(self, now: float) -> bool:
+        """Return True during the quick tests after a failure."""
+        return now < self._search_until
+
+    def is_urgent(self, now: float) -> bool:
+        """Return True while an alarm or an alert waits for the extra tests."""
+        return self.is_searching(now) or bool(self._due_for_round(now))
+
+    def extra(self, now: float) -> list[Client]:
+        """Return the canaries whose extra test is due, the most urgent first."""
+        return list(dict.fromkeys([*self._due_for_failure(now), *self._due_for_round(now)]))
+
+    def _due_for_failure(self, now: float) -> list[Client]:
+        if self.is_searching(now):
+            searching = dict.fromkeys([*self.members(), *self._is_failing], SEARCH_EVERY_S)
+            return self._overdue(searching, now)
+        intervals_s = {
+            client: FAILING_EVERY_S if is_failing else WORKING_EVERY_S
+            for client, is_failing in self._is_failing.items()
+        }
+        due = self._overdue(intervals_s, now)
+        if due and not self._is_in_doubt():
+            self._is_failing.clear()
+            self._failing_nodes.clear()
+            return []
+        return due
+
+    def _overdue(self, intervals_s: dict[Client, float], now: float) -> list[Client]:
+        due = [client for client, every_s in intervals_s.items() if now >= self._tried_at[client] + every_s]
+        return sorted(due, key=self._tried_at.__getitem__)
+
+    def _due_for_round(self, now: float) -> list[Client]:
+        if self._alarm_from < inf:
+            self.request_round(max(self._alarm_from, now - RETEST_S))
+        if now > self._round_from + 2 * RETEST_S:
+            return []
+        members = self.members()
+        untested = [client for client in members if self._tried_at[client] < self._round_from]
+        lacking = self._round_size - (len(members) - len(untested))
+        return untested[: max(lacking, 0)]
