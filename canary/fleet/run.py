@@ -35,6 +35,7 @@ from canary.events import (
     Resumed,
     SearchDue,
     Sent,
+    Visited,
 )
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.attempts import Attempts
@@ -327,8 +328,9 @@ def _probes_of(
     placements: Placements,
     coverage: Coverage,
 ) -> Probing:
-    def report(shard: str, fact: ProbeFact) -> None:
-        coverage.note_probe(shard, fact)
+    def report(shard: str, fact: ProbeFact | Visited) -> None:
+        if isinstance(fact, ProbeFact):
+            coverage.note_probe(shard, fact)
         facts.put_probe(fact)
 
     def is_up(shard: str) -> bool:

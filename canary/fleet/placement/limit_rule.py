@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import trio
 
+from canary.drivers.codes import REFUSED_BY_CHAT
 from canary.events import (
     UNKNOWN,
     Detached,
@@ -42,15 +43,20 @@ class _Failure(NamedTuple):
 
 
 class LimitRule:
-    """For one shard behind one address. Pass each fact of its canaries to `observe`."""
+    """For one shard behind one address. Report each new session, and each fact of its canaries."""
 
     def __init__(self, reserve: Reserve, needs: Needs, say: Callable[[str], None]) -> None:
         self._reserve, self._needs, self._say = reserve, needs, say
         self._failures: list[_Failure] = []
+        self._has_opened = False
+        """Whether a session has opened since the last one was dropped."""
+
+    def note_session(self) -> None:
+        self._has_opened = True
 
     async def observe(self, client: Client, fact: Fact) -> None:
         failure = self._failure_of(client, fact)
-        if failure is None:
+        if failure is None or failure.node in self._needs.failing_nodes(self._reserve.shard):
             return
         added_at = self._reserve.added_since(failure.at - RECENT_S)
         if not added_at:
@@ -68,20 +74,23 @@ class LimitRule:
                 return self._failure_of(client, attempt)
             case Tried(is_unsent=False) if fact.error and _is_refusal(fact.code, fact.excused):
                 return _Failure(fact.at, fact.node, fact.error)
+            case Refused() if fact.code == REFUSED_BY_CHAT:
+                return None  # the send had its connection
             case Refused() if _is_refusal(fact.code, fact.excused):
                 return _Failure(fact.at, client.last_node, fact.reason, is_of_send=True)
             case Unanswered() if _is_refusal(fact.code, fact.bug):  # HTTP 503 leaves a send unanswered
                 return _Failure(fact.at, client.last_node, fact.reason, is_of_send=True)
-            case Detached(is_silent=False) if _is_refusal(fact.code, fact.bug) and self._was_outermost(
-                client
-            ):
-                return _Failure(fact.at, client.last_node, fact.reason)
+            case Detached(is_silent=False) if _is_refusal(fact.code, fact.bug):
+                may_be_by_limit, self._has_opened = self._may_be_dropped_by_limit(client), False
+                if may_be_by_limit:
+                    return _Failure(fact.at, client.last_node, fact.reason)
         return None
 
-    def _was_outermost(self, client: Client) -> bool:
-        """Return True if it had the oldest or the newest session. A limit drops those, and a deploy any."""
+    def _may_be_dropped_by_limit(self, client: Client) -> bool:
+        """For each session too many, a limit drops the oldest or the newest one. A deploy drops any."""
         opened_at = [other.opened_at for other in self._reserve.connected]
-        return not opened_at or not min(opened_at) < client.opened_at < max(opened_at)
+        is_in_between = bool(opened_at) and min(opened_at) < client.opened_at < max(opened_at)
+        return self._has_opened and not is_in_between
 
     def _are_at_one_node(self) -> bool:
         nodes = {failure.node for failure in self._failures}
@@ -98,7 +107,7 @@ class LimitRule:
         self._reserve.pause_until(trio.current_time() + PAUSE_S)
         self._say(
             f"canary: {self._reserve.shard} may limit the connections of an address or account: "
-            f"{self._failures[-1].reason}. Canary closes the {len(clients)} test clients that it has just "
+            f"{self._failures[-1].reason}. Canary closes the test clients that it has just "
             f"added, and adds none for {PAUSE_S / 60:.0f} minutes. If there is such a limit, set `canaries`."
         )
         for client in clients:

@@ -9,6 +9,7 @@ from math import inf
 
 import trio
 
+from canary.drivers.codes import REFUSED_BY_CHAT
 from canary.events import (
     ASPECTS,
     Alarm,
@@ -41,7 +42,8 @@ class Needs:
         self._trails, self._timing = trails, plan.config.heartbeat
         self._began_at = trio.current_time()
         self._failures: _Failures = {}
-        self._failed_deliveries: _Failures = {}
+        self._node_failures: _Failures = {}
+        """Those that no connection limit can cause."""
         self._suspect_since: dict[str, float] = {}
         self._alarmed: set[str] = set()
         self._long_turns = {name: group for group in _groups_with_long_sessions(plan) for name in group}
@@ -84,10 +86,10 @@ class Needs:
         return {node for trail in trails for pair in trail.failing for node in pair}
 
     def shows_failure(self, user: CanaryName) -> bool:
-        """Return True if an open failure shows on its session, or a delivery has just failed there."""
+        """Return True if an open failure shows on its session, or its node has just failed a test."""
         if any(user in trail.kept - trail.searching for trail in self._all_trails()):
             return True
-        return self._has_just_failed(user, self._failed_deliveries)
+        return self._has_just_failed(user, self._node_failures)
 
     def _all_trails(self) -> Iterator[Trail]:
         return (trail for trails in self._trails.values() for trail in trails)
@@ -117,10 +119,11 @@ class Needs:
         ends = failure.route.sender, failure.route.receiver
         if any(trail.kind is kind and trail.kept.intersection(ends) for trail in self._all_trails()):
             return  # the judge has taken over, and may release the other end
+        is_refused_by_node = isinstance(failure, Trial) and failure.code == REFUSED_BY_CHAT
         for canary in ends:
             self._failures[canary] = failure.labels.shard, failure.at
-            if ASPECTS[kind] in (Aspect.LIVE, Aspect.ARRIVAL):
-                self._failed_deliveries[canary] = self._failures[canary]
+            if is_refused_by_node or ASPECTS[kind] in (Aspect.LIVE, Aspect.ARRIVAL):
+                self._node_failures[canary] = self._failures[canary]
 
     def _note_alarm(self, alarm: Alarm) -> None:
         # When a chat is scaled down, the ends of its sessions can keep it suspect for minutes.

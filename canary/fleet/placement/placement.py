@@ -50,6 +50,8 @@ class Placement:
     def note_session(self, client: Client, node: str) -> None:
         if client.canary.is_balanced:
             self.occupancy.note_candidate(client, node)
+        if self._limit_rule is not None:
+            self._limit_rule.note_session()
 
     # --- which new session is accepted ----------------------------------------------------------------------
 

@@ -18,11 +18,13 @@ from canary.judge.incident.measuring.calls import RETEST_S, RETESTED_MIN
 SEARCH_S, SEARCH_EVERY_S = 60.0, 2.0
 """After the first failure at a place, each member tests at the second interval for the first time."""
 
-WORKING_EVERY_S, FAILING_EVERY_S = 5.0, 10.0
-"""The interval of a canary that has failed, after that search: after a success, and after a failure.
+WORKING_EVERY_S = 5.0
+"""After that search, a canary that has failed repeats a successful test at this interval. The 24 successes
+that refute a total failure then take the default `resolve_hold`."""
 
-The 24 successes that refute a total failure then take the default `resolve_hold`. A chat that refuses
-sessions is often overloaded."""
+FAILING_EVERY_S, SAMPLE_EVERY_S = 20.0, 10.0
+"""The same for a failed test, because a chat that refuses sessions is often overloaded. The second time
+applies behind a load balancer, where a growth shows only after several attempts."""
 
 
 class ConnectSchedule:
@@ -96,16 +98,18 @@ class ConnectSchedule:
         if self.is_searching(now):
             searching = dict.fromkeys([*self.members(), *self._is_failing], SEARCH_EVERY_S)
             return self._overdue(searching, now)
-        intervals_s = {
-            client: FAILING_EVERY_S if is_failing else WORKING_EVERY_S
-            for client, is_failing in self._is_failing.items()
-        }
+        intervals_s = {client: self._interval_s(client) for client in self._is_failing}
         due = self._overdue(intervals_s, now)
         if due and not self._is_in_doubt():
             self._is_failing.clear()
             self._failing_nodes.clear()
             return []
         return due
+
+    def _interval_s(self, client: Client) -> float:
+        if not self._is_failing[client]:
+            return WORKING_EVERY_S
+        return SAMPLE_EVERY_S if client.canary.is_balanced else FAILING_EVERY_S
 
     def _overdue(self, intervals_s: dict[Client, float], now: float) -> list[Client]:
         due = [client for client, every_s in intervals_s.items() if now >= self._tried_at[client] + every_s]

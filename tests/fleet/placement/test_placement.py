@@ -15,7 +15,7 @@ from canary.fleet.client import Client, keep_sessions
 from canary.fleet.coverage import Coverage
 from canary.fleet.placement.placements import Placements
 from canary.fleet.placement.rules import SessionFacts
-from canary.fleet.placement.schedule import FAILING_EVERY_S, SEARCH_EVERY_S, SEARCH_S
+from canary.fleet.placement.schedule import SAMPLE_EVERY_S, SEARCH_EVERY_S, SEARCH_S
 from canary.judge.extra_budget import Budget
 from canary.judge.turns import STAY_S, TURN_S, search_s
 from canary.plan import CONNECT_MIN_S, make_plan
@@ -271,7 +271,7 @@ async def test_refusals_bring_quick_tests_for_a_minute(autojump_clock, nursery, 
     if not is_in_doubt:
         stage.choose = cycle("abc").__next__
     await trio.sleep(100)
-    every_s = FAILING_EVERY_S / 3 if is_in_doubt else CONNECT_MIN_S
+    every_s = SAMPLE_EVERY_S / 3 if is_in_doubt else CONNECT_MIN_S
     assert 100 / (every_s + 1) <= stage.attempts <= 100 / every_s + 6
 
 

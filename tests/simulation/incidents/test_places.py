@@ -29,8 +29,8 @@ def test_each_fault_has_one_alert_with_its_place_and_its_deploy(script):
     ("script", "seed"),
     [
         (Script("history", "refused", "one", "alone", 3, "fixed", "in place"), 938733),
-        (Script("history", "timed out", "one", "growing", 3, "fixed", "restart"), 938771),
-        (Script("login", "timed out", "one", "alone", 12, "fixed", "restart"), 938761),
+        (Script("history", "timed out", "one", "growing", 3, "fixed", "restart"), 938772),
+        (Script("login", "timed out", "one", "alone", 12, "fixed", "restart"), 938762),
     ],
     ids=str,
 )

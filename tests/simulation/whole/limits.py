@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from math import inf
 
 from canary.drivers import DriverError, LookFailed, SenderRefused, SendRefused
+from canary.drivers.codes import http_code
 from canary.drivers.logins import LockedOut, TooManyLogins
 from canary.drivers.logins.limits import Limit
 from canary.events import Canary
@@ -35,7 +36,7 @@ class Limiter:
 
     def require_connection(self, call: str, error: type[DriverError]) -> None:
         if self._lacks_connection(call) and not self.answers_429:
-            raise error("HTTP 503: too many connections")
+            raise error("HTTP 503: too many connections", code=http_code(503))
 
     def limits_rate(self, call: str) -> bool:
         return call in self.waits_s or (self.answers_429 and self._lacks_connection(call))

@@ -136,9 +136,10 @@ def test_refusals_that_begin_as_a_client_is_added_page_if_the_chat_causes_them(i
         assert len(pages_of(run)) == 1
         repair(run)
         await trio.sleep(45)
+        assert covered(run) == 4
 
     with simulated(balanced(period_s=1.0, poll_s=2.0), script) as run:
-        assert len(limit_lines(run)) == is_everywhere
+        assert limit_lines(run) == []
         assert run.site.internet.alerts[-1].closes
         assert run.site.internet.alerts[-1].at < run.healed_at + 60
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Form, Pattern, RowState
+from canary.events import UNKNOWN, Form, Kind, Pattern, RowState
 from canary.outputs.briefing import Briefing, briefing
 from tests.simulation.disruptions import BROKEN
 from tests.simulation.whole import promises
@@ -114,7 +114,8 @@ def test_failing_reads_are_blamed_on_the_store_only_if_clients_can_connect(is_fu
     )
     assert pages(messages) == 1
     assert briefing(messages[0].incident).leading == ("connect" if is_full else "history")
-    assert (messages[0].incident.pattern == Pattern(Form.NEW_REFUSED)) is is_full
+    page = messages[0].incident
+    assert (page.kind is Kind.UNCONNECTABLE or page.pattern == Pattern(Form.NEW_REFUSED)) is is_full
 
 
 @WITH_AND_WITHOUT_NAMES

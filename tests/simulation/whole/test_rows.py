@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from canary.events import Change, RowState
+from canary.events import Change, Kind, RowState
 from canary.journal import follow
 from canary.journal.alert_ids import AlertIds
 from canary.outputs.briefing import Briefing, briefing
@@ -28,7 +28,7 @@ def rows_of_page(run: Run) -> dict[str, BriefingRow]:
 @pytest.mark.parametrize(
     ("refused", "state"), [((), RowState.OK), (("attach", "read", "replay"), RowState.FAILING)]
 )
-def test_a_suspicion_tests_connect_and_history_without_moving_a_canary_or_raising_an_alarm(refused, state):
+def test_a_suspicion_tests_connect_and_history_without_moving_a_canary(refused, state):
     async def script(run: Run) -> None:
         await trio.sleep(30.0)
         nodes = run.site.stage.world.nodes_of("s0")
@@ -44,10 +44,14 @@ def test_a_suspicion_tests_connect_and_history_without_moving_a_canary_or_raisin
         [life] = run.hosts[0].lives
         last = [event.incident for _, event in life.changes if not event.incident.has_stopped][-1]
         states = {row.name: row.state for row in briefing(last).rows}
-        assert (states["connect"], states["history"], last.also) == (state, state, ())
+        assert (states["connect"], states["history"], last.also) == (
+            state,
+            state,
+            (Kind.UNCONNECTABLE,) if refused else (),
+        )
         later = [one for one in run.site.service.record.connections.values() if one.from_at > 30.0]
         rounds = 1 + (later[-1].from_at - later[0].from_at) / 25.0
-        assert len(later) <= 3 * rounds <= 30
+        assert refused or len(later) <= 3 * rounds <= 30  # refusals bring further tests
         assert all(one.until_at == one.from_at for one in later)
 
 
