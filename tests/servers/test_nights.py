@@ -74,8 +74,7 @@ def test_night(name: str, tmp_path: Path):
     wrong += [
         f"{one['stage']} after the repair"
         for one in on_call.messages("TICKET", "PAGE", "UPDATE")
-        # "No longer observed" is true if the repair has closed the failing sessions.
-        if one["wall"] > repaired_wall + LAG_S and "unobserved" not in one
+        if one["wall"] > repaired_wall + LAG_S
     ]
     stages = [message["stage"] for message in on_call.messages()]
     assert not wrong, "\n".join(wrong)

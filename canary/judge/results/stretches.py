@@ -54,7 +54,8 @@ def _peak(samples: Sequence[Sample]) -> slice | None:
     before, inside, after = rates[: peak.start], rates[peak], rates[peak.stop :]
     neighbours = [*pairwise(before), *pairwise(inside), *pairwise(after)]
     evidence = contrast(Rate.sum_of(inside), Rate.sum_of([*before, *after]))
-    return peak if evidence >= CHANGED * _dispersion(neighbours, whole.share) else None
+    copies = max(whole.missed / sum(sample.failures for sample in samples), 1.0)
+    return peak if evidence >= CHANGED * _dispersion(neighbours, whole.share, copies) else None
 
 
 def _largest_sum(values: Sequence[int]) -> slice:
@@ -69,12 +70,13 @@ def _largest_sum(values: Sequence[int]) -> slice:
     return best
 
 
-def _dispersion(neighbours: Sequence[tuple[Rate, Rate]], share: float) -> float:
+def _dispersion(neighbours: Sequence[tuple[Rate, Rate]], share: float, copies: float) -> float:
     """Return the variance of the shares, as a multiple of that of independent tests.
 
-    It is near 0 if the same routes fail in each round.
+    It is near 0 if the same routes fail in each round. `copies` is the number of tests that fail with one
+    heartbeat. It is the multiple if chance selects the heartbeats, and so the prior.
     """
-    multiples = [1.0, 1.0]  # a prior of independent tests
+    multiples = [copies, copies]
     for left, right in neighbours:
         variance = share * (1 - share) * (1 / left.total + 1 / right.total)
         multiples.append((left.share - right.share) ** 2 / variance)

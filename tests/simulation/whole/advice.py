@@ -76,7 +76,8 @@ def false_advice(
 def _needs_advice(message: Alert, brief: Briefing) -> bool:
     place, incident = brief.place, message.incident
     awaits_test = incident.has_stopped or incident.withdrawn_builds
-    return bool(place.nodes or place.is_chat_down or place.users) and not awaits_test
+    reached = set(place.nodes) - set(incident.unreached_nodes)
+    return bool(reached or place.is_chat_down or place.users) and not awaits_test
 
 
 def _causes(evidence: Evidence, message: Alert) -> set[str]:

@@ -9,7 +9,9 @@ import trio
 
 from canary.drivers import LookForbidden, Unauthorized, WrongProtocol
 from canary.drivers.probes import FunctionOff
+from canary.events import RowState
 from canary.outputs.alerts.standing import NO_EARLIER_RUN
+from canary.outputs.briefing import briefing
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.simulation.chat import Node
 from tests.simulation.whole.deployment import ChatShape
@@ -292,3 +294,16 @@ def test_an_update_that_was_left_waiting_is_not_sent_after_the_repair():
 
     with on_schedule(one_agent(), script) as run:
         assert [message.incident.is_failing for message in messages(run)] == [True, False, False]
+
+
+def test_the_worst_time_of_an_outage_has_no_success_of_the_run_after_it():
+    async def script(run: Run) -> None:
+        await run_once(run, for_s=20.0)
+        with refusing(chat_of(run), "prepare", NOT_FOUND):
+            await run_once(run, for_s=40.0)
+        await run_once(run, for_s=40.0)
+
+    with on_schedule(one_agent(), script) as run:
+        connect, *others = briefing(messages(run)[-1].incident).rows
+    assert connect.state is RowState.FAILING
+    assert {row.state for row in others} == {RowState.UNTESTED}
