@@ -129,7 +129,7 @@ def _agent_row(agent: FleetAgent, names_fleet: bool) -> dict[str, str | Text]:
     return row | {
         "fleet": status.fleet if names_fleet else "",
         "state": Text(status.shown_state.upper(), STYLES.get(status.shown_state, "bold yellow")),
-        "availability": _reach_text(status.reach) if status.shows_availability else "",
+        "availability": _reach_text(status.reach) if status.shows_availability else "see incident",
         "routes": str(status.routes),
         "up": duration_text(status.wall - status.started_wall),
     }

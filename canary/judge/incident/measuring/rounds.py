@@ -43,7 +43,7 @@ class Tally(NamedTuple):
 class Worst(NamedTuple):
     tally: Tally
     is_whole: bool
-    """True if it is the only stretch."""
+    """True if it lasts from the onset to the last failure."""
     is_steady: bool
     """True if the whole failure has had about this share."""
 
@@ -95,7 +95,8 @@ class Rounds:
         parts = [_sum_of(tallies[part]) for part in _stretches_of(tallies, kinds)]
         worst = max(parts, key=lambda part: part.rate(kinds).share)
         whole = Rate.sum_of(part.rate(kinds) for part in parts)
-        return Worst(worst, len(parts) == 1, is_about_equal(worst.rate(kinds).share, whole.share))
+        is_whole = len(parts) == 1 and len(self._tallies) <= len(tallies) + 2  # either end may be left out
+        return Worst(worst, is_whole, is_about_equal(worst.rate(kinds).share, whole.share))
 
     def _drop_after(self, at: float) -> bool:
         count = len(self._tallies)
