@@ -32,7 +32,7 @@ def on_synapse(place: Path, has_admin: bool = False) -> Iterator[Site]:
         if has_admin:
             environ["ADMIN_TOKEN"] = register(servers.admin_url, servers.secret, "alice", is_admin=True)
             settings["admin_token_env"] = "ADMIN_TOKEN"
-        _init(place, "matrix", servers.urls, environ, **settings)
+        init(place, "matrix", servers.urls, environ, **settings)
         yield Site(servers, environ)
 
 
@@ -40,7 +40,7 @@ def on_synapse(place: Path, has_admin: bool = False) -> Iterator[Site]:
 def on_ejabberd(place: Path, **settings: str) -> Iterator[Site]:
     with ejabberd.ejabberd_running(place / "servers", tick_s=60) as servers:  # Erlang's default
         environ = {"CHAT_SECRET": secrets.token_hex(16)}
-        _init(place, "xmpp", ejabberd.URLS, environ, domain=ejabberd.DOMAIN, **settings)
+        init(place, "xmpp", ejabberd.URLS, environ, domain=ejabberd.DOMAIN, **settings)
         yield Site(servers, environ)
 
 
@@ -48,7 +48,7 @@ def on_ejabberd(place: Path, **settings: str) -> Iterator[Site]:
 def on_prosody(place: Path) -> Iterator[Site]:
     with prosody.prosody_running(place / "servers") as server:
         environ = {"CHAT_SECRET": secrets.token_hex(16)}
-        _init(place, "xmpp", prosody.URL, environ, domain=prosody.DOMAIN)
+        init(place, "xmpp", prosody.URL, environ, domain=prosody.DOMAIN)
         yield Site(server, environ)
 
 
@@ -56,7 +56,7 @@ def on_prosody(place: Path) -> Iterator[Site]:
 def on_centrifugo(place: Path) -> Iterator[Site]:
     with centrifugo.Centrifugo(place / "servers") as servers:
         environ = {"CHAT_SECRET": servers.secret}
-        _init(
+        init(
             place, "centrifugo", servers.urls, environ, audience=centrifugo.AUDIENCE, issuer=centrifugo.ISSUER
         )
         yield Site(servers, environ)
@@ -141,12 +141,12 @@ def centrifugo_behind(
     ):
         environ = {"CHAT_SECRET": servers.secret}
         claims = {"audience": centrifugo.AUDIENCE, "issuer": centrifugo.ISSUER}
-        _init(place, "centrifugo", balancer.url, environ, **claims)
+        init(place, "centrifugo", balancer.url, environ, **claims)
         assert f"\n{NODE_FROM}" in (place / "regions.toml").read_text()
         yield Site(servers, environ)
 
 
-def _init(
+def init(
     place: Path, driver: str, urls: str | Mapping[str, str], environ: Mapping[str, str], **settings: str
 ) -> None:
     words = [urls] if isinstance(urls, str) else [f"{name}={url}" for name, url in urls.items()]

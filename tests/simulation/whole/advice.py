@@ -12,7 +12,7 @@ from tests.simulation.whole.evidence import Evidence, Falsehood
 from tests.simulation.whole.record import Use
 
 AT_NODES = {Action.READ_LOGS, Action.TAKE_OUT, Action.CHECK_LOST_NODE}
-AT_ALL_NODES = {Action.CHECK_SHARED, Action.CHECK_SERVERS, Action.CHECK_REGION}
+AT_ALL_NODES = {Action.CHECK_SHARED, Action.CHECK_SERVERS, Action.CHECK_REGION, Action.CHECK_PROXY}
 """These are also right for the fault of a node, if the canaries use no other."""
 OF_A_BUILD = {Action.ROLL_BACK, Action.CHECK_NODE_LINKS, Action.CHECK_FUNCTION, *AT_NODES, *AT_ALL_NODES}
 OF_A_NODE = {Action.FIND_RESTARTING, *AT_NODES, *AT_ALL_NODES}
@@ -43,6 +43,8 @@ RIGHT: dict[str, set[Action]] = {
 
 ABOUT_CANARY = {Action.TEST_NODES, Action.TEST_OLD_CLIENT, Action.CHECK_TEST_CLIENTS, Action.REACH_MORE_NODES}
 """These follow from what canary could not test, whatever has failed."""
+WITHOUT_CAUSE = {Action.READ_CHAT_LOGS, Action.AWAIT_TESTS}
+"""These claim no cause. They are wrong only beside a place that calls for a step of its own."""
 
 
 def false_advice(
@@ -50,9 +52,11 @@ def false_advice(
 ) -> Iterator[Falsehood]:
     """Yield what is wrong with the advice. `failed` are the uses that have failed as the message states."""
     advice, said = brief.advice, repr(brief.next_step)
-    if advice is None and _needs_advice(message, brief):
-        yield Falsehood("advice", "there is none", "the message names a place that fails now")
-    if advice is None or advice.action in ABOUT_CANARY:
+    if advice is None and not message.incident.has_stopped:
+        yield Falsehood("advice", "there is none", "the failure goes on")
+    if advice is not None and advice.action in WITHOUT_CAUSE and _needs_advice(message, brief):
+        yield Falsehood("advice", said, "the message names a place that fails now")
+    if advice is None or advice.action in ABOUT_CANARY | WITHOUT_CAUSE:
         return
     if advice.action in {Action.ROLL_BACK, *AT_NODES} and advice.names[0] not in brief.next_step:
         yield Falsehood("advice", said, f"it lacks {advice.names[0]}")
