@@ -54,12 +54,14 @@ SPOT_DEADLINE_S = 10.0
 VISIT_ROUND_S = 210.0
 """In this time each spare user of a shard visits a canary once. The rest of five minutes is for proving that it fails."""
 
-CONNECT_MIN_S, NODE_SEARCH_MAX_S = 4.0, 10.0
-"""By default, two tests of connecting are at least the first time apart. Where they also look for the nodes
-behind a load balancer, they are at most the second time apart."""
+CONNECT_MIN_S = 4.0
+"""The shortest default time between two tests of connecting."""
 
-CONNECT_SHARE = 0.25
-"""The calls of these tests for each heartbeat. Where they look for nodes, it is twice as many."""
+NODE_SEARCH_S = 10.0
+"""Behind a load balancer, finding the nodes needs a new session this often."""
+
+CONNECT_SHARE = 0.3
+"""By default, the further tests of connecting add at most this share to a shard's calls."""
 
 ROUND_CALLS = 15
 """The most calls that count against a prober's rate limit in one round of all functions."""
@@ -245,10 +247,13 @@ def connect_every_s(config: Config, shard: Shard) -> float:
     if shard.driver.opens_pages or not config.heartbeat.extra_traffic:
         return inf
     heartbeats_per_s = len(shard.entries) / config.heartbeat.of(shard.name).period_s
-    every_s = calls_to_connect(shard) / (CONNECT_SHARE * heartbeats_per_s)
+    tests_per_s = CONNECT_SHARE * heartbeats_per_s / calls_to_connect(shard)
     if shard.expects_several_nodes and not shard.address_per_node and not shard.entries[0].node:
-        every_s = min(every_s / 2, NODE_SEARCH_MAX_S)
-    return max(every_s, CONNECT_MIN_S)
+        # Only a share of the tests reaches each node, so the sessions of search and visits count as load too.
+        searches_per_s = 1 / NODE_SEARCH_S
+        visits_per_s = max(shard.users - len(shard.entries), 0) / VISIT_ROUND_S
+        tests_per_s += searches_per_s + CONNECT_SHARE * (searches_per_s + visits_per_s)
+    return max(float(round(1 / tests_per_s)), CONNECT_MIN_S)
 
 
 def calls_to_connect(shard: Shard) -> int:

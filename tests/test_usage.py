@@ -63,9 +63,9 @@ def test_the_estimate_has_the_users_of_further_nodes():
     ("lines", "every_s", "renew_s"),
     [
         ("", 4, 180),
-        ('period = "2s"', 8, 180),
+        ('period = "2s"', 7, 180),
         ('period = "2s"\nmin_nodes = 3', 4, 180),
-        ('period = "60s"\nmin_nodes = 3', 10, 600),
+        ('period = "60s"\nmin_nodes = 3', 7, 600),
     ],
 )
 def test_the_estimate_has_the_tests_of_connecting(lines, every_s, renew_s):
@@ -73,9 +73,8 @@ def test_the_estimate_has_the_tests_of_connecting(lines, every_s, renew_s):
         usage_of([make_plan(one_address(keys), Random(0))])[0]
         for keys in (lines, f'{lines}\nconnect_every = "30d"')
     )
-    assert usual.calls - rare.calls == 3 * (
-        MONTH_S / every_s - 3 * MONTH_S / renew_s
-    )  # a session has two channels
+    tests = MONTH_S / every_s - 3 * MONTH_S / renew_s
+    assert usual.calls - rare.calls == pytest.approx(3 * tests, abs=1)  # a session has two channels
 
 
 def written(place, *options, init=INIT):
@@ -105,7 +104,7 @@ def test_init_exceeds_the_smallest_plan_if_asked_and_config_warns_of_it(tmp_path
 
 def test_init_and_config_mention_no_plan_for_other_addresses(tmp_path):
     said, usage = written(tmp_path, "--functions", "text")
-    assert 6_800_000 < usage["calls"] < 7_000_000
+    assert 7_200_000 < usage["calls"] < 7_400_000
     assert usage["stored_messages"] == usage["messages"] / 30
     assert "plan" not in said
 

@@ -75,6 +75,8 @@ def looking(asker: Canary) -> Iterator[None]:
     except WaitedTooLong:
         raise LookImpossible("the lookup has waited too long for a login or for its turn") from None
     except DriverError as error:
+        if error.is_unsent:  # canary waits with new sessions or logins, and the tests of those report why
+            raise LookImpossible(str(error)) from error
         raise LookFailed(str(error)) from error
     except trio.TooSlowError:
         raise LookFailed(f"no answer from {asker.url} within {call_limit_s():g} s", code=TIMEOUT) from None

@@ -108,7 +108,7 @@ FAULTS = {
     "hang": (lambda balancer: balancer.redirect("n4", SILENT, PORT), "new connections fail"),
     "certificate": (lambda balancer: balancer.redirect("n4", DOOR, EXPIRED_PORT), "chat's certificate"),
     "503": (refuse_all(503), "`canaries`"),
-    "429": (refuse_all(429), "HTTP 429"),
+    "429": (refuse_all(429), "new connections fail (rate limit, HTTP 429)"),
     "cut-off pod": (TlsPassThrough.add_later_node, LATER),
 }
 """Each with words of its page."""

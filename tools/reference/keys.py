@@ -147,7 +147,7 @@ DEFAULTS = {
     "shards.NAME.key_file": "none",
     "heartbeat.leave_after": "by the number of nodes",
     "shards.NAME.keep_heartbeats": "for ever",
-    "shards.NAME.connect_every": "by the period",
+    "shards.NAME.connect_every": "by the load",
     "shards.NAME.min_nodes": "not stated",
     "shards.NAME.users": "one for each test client",
     "agent.peers": "none",

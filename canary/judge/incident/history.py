@@ -178,9 +178,12 @@ class TrialHistory:
 
     def add_call(self, shard: str, call: Tried) -> None:
         """Store a call that the chat has got. A rate limit may not page, but users meet it too."""
-        is_limited = call.code is not None and call.code.error_class is ErrorClass.RATE_LIMIT
-        if not (call.is_unsent or call.remedy) and (is_limited or not call.excused):
-            self.calls[shard, call.aspect].append(call)
+        calls = self.calls[shard, call.aspect]
+        if call.is_unsent:  # it stands for a refusal that another kind of call has got
+            if is_rate_limited(call) and not (calls and is_rate_limited(calls[-1])):
+                calls.append(call)
+        elif not call.remedy and (is_rate_limited(call) or not call.excused):
+            calls.append(call)
 
     def correct(self, settled: Settled) -> None:
         if settled.verdict is Verdict.LATE:
@@ -295,3 +298,7 @@ def _lookup_key(event: Trial, lookups: _Memory) -> _Key:
 def source_of(aspect: Aspect) -> Aspect:
     """Return the aspect under which `TrialHistory` keeps a trial. The faults of an arrival are in the record of its heartbeat."""
     return Aspect.LIVE if aspect is Aspect.ARRIVAL else aspect
+
+
+def is_rate_limited(call: Tried) -> bool:
+    return call.code is not None and call.code.error_class is ErrorClass.RATE_LIMIT

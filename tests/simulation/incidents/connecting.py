@@ -25,10 +25,9 @@ from tests.simulation.incidents.published import Message
 from tests.simulation.play import UNHURRIED, run_seeded, unit_of_time
 from tests.simulation.whole.machine import simulated_system
 
-TIMES = "heartbeat", "detection"
-DEFAULTS = "\n".join(
-    [*(line for line in CONFIGURATION.splitlines() if not line.startswith(TIMES)), "min_nodes = 4", ""]
-)
+_LINES = [line for line in CONFIGURATION.splitlines() if not line.startswith(("heartbeat", "detection"))]
+DEFAULTS = "\n".join([*_LINES, "users = 24", "channels = 24", ""])
+"""The times and keys of the file that `canary init` writes for Centrifugo, without its functions."""
 NODES, TRIALS = 4, 20
 CALM_S, WITHIN_S = 70.0, 300.0
 

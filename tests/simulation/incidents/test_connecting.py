@@ -56,7 +56,7 @@ def test_a_rate_limit_slows_the_attempts_and_pages(retry_after_s):
     assert "429" in trial.page.leading_row["text"]
 
 
-@pytest.mark.parametrize(("keys", "every_s"), [("", 4), ('connect_every = "20s"', 20)])
+@pytest.mark.parametrize(("keys", "every_s"), [("", 5), ('connect_every = "20s"', 20)])
 def test_the_key_sets_the_pace(keys, every_s):
     async def script(trial: Trial, start_agent) -> None:
         async with start_agent(keys):

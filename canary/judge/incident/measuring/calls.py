@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from canary.events import UNKNOWN, Kind, LostNode, Tried
 from canary.judge.incident.diagnosis import last_stretch
+from canary.judge.incident.history import is_rate_limited
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
 from canary.judge.results.result import Result
@@ -29,7 +30,16 @@ def call_tests(
     Otherwise a failing client calls far more often than the others, so the latest round of each counts.
     An outsider opens no channel, so it may connect where no user can. Its calls are not counted.
     """
-    calls = [one for one in calls if one.at >= since_at and timeline.canaries[one.canary].member]
+    calls = [call for call in calls if timeline.canaries[call.canary].member]
+    if (
+        calls
+        and not has_alarm
+        and is_rate_limited(calls[-1])
+        and calls[-1].at < max(since_at, now - CALLS_S[0])
+    ):
+        # Canary waits as the chat has asked, so this is still the latest result.
+        return [call_result(calls[-1], _node_of(calls[-1], timeline, shard))]
+    calls = [call for call in calls if call.at >= since_at]
     if shard in timeline.balanced:
         calls = [one for one in calls if has_alarm or one.at >= now - CALLS_S[0]]
         failing = {one.oracle for one in calls if one.error}
