@@ -76,7 +76,7 @@ def looking(asker: Canary) -> Iterator[None]:
         raise LookImpossible("the lookup has waited too long for a login or for its turn") from None
     except DriverError as error:
         if error.is_unsent:  # canary waits with new sessions or logins, and the tests of those report why
-            raise LookImpossible(str(error)) from error
+            raise LookImpossible(str(error)).as_unsent() from error
         raise LookFailed(str(error)) from error
     except trio.TooSlowError:
         raise LookFailed(f"no answer from {asker.url} within {call_limit_s():g} s", code=TIMEOUT) from None

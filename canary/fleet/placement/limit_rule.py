@@ -34,6 +34,8 @@ RECENT_S = 60.0
 PAUSE_S = 600.0
 """No client is added for this long afterwards."""
 
+NOT_BY_A_LIMIT = frozenset({ErrorClass.TIMEOUT, ErrorClass.CERTIFICATE, ErrorClass.NAME_NOT_FOUND})
+
 
 class _Failure(NamedTuple):
     at: float
@@ -119,7 +121,7 @@ def _is_refusal(code: ErrorCode | None, is_excused: bool) -> bool:
     error_class = code.error_class if code else None
     if error_class is ErrorClass.RATE_LIMIT:
         return True
-    return not is_excused and error_class is not ErrorClass.TIMEOUT
+    return not is_excused and error_class not in NOT_BY_A_LIMIT
 
 
 def report_stored_limit(memory: FleetMemory, reserve: Reserve, say: Callable[[str], None]) -> None:

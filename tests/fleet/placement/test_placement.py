@@ -10,7 +10,7 @@ import trio
 
 from canary.drivers import AttachError
 from canary.drivers.codes import http_code
-from canary.events import UNKNOWN, Attached, Detached, NodesReached, Tried
+from canary.events import UNKNOWN, Attached, Detached, NodesReached, ProbeFact, Tried
 from canary.fleet.client import Client, keep_sessions
 from canary.fleet.coverage import Coverage
 from canary.fleet.placement.placements import Placements
@@ -55,7 +55,8 @@ class Stage:
         nursery.start_soon(keep_sessions, self.clients, nursery)
         await trio.sleep(0.1)
         await placements.start(nursery, Random(1))
-        Coverage(self.plan, placements, None, {}, self.tell).start(nursery)
+        self.coverage = Coverage(self.plan, placements, None, {}, self.tell)
+        self.coverage.start(nursery)
         return self
 
     @asynccontextmanager
@@ -130,6 +131,19 @@ async def test_a_node_that_only_a_session_beside_has_reached_is_sought(autojump_
     assert any(client.connect_beside() for client in stage.clients)
     await trio.sleep(0.1)
     assert stage.clients[0].placer.occupancy.vacant() == {"c"}
+
+
+async def test_a_node_that_only_a_probe_has_reached_is_sought_at_once(autojump_clock, nursery):
+    stage = await Stage(at_random("ab"), 'node_from = "header:X-Node"\nconnect_every = "1h"', 1e6).start(
+        nursery
+    )
+    await trio.sleep(30)
+    stage.choose, now = at_random("abc"), trio.current_time()
+    await trio.sleep(30)
+    assert "c" not in stage.nodes
+    stage.coverage.note_probe("chat", ProbeFact("connect", Attached("prober", now, "c", UNKNOWN, ""), now))
+    await trio.sleep(15)
+    assert stage.nodes == "abc"
 
 
 async def test_renewals_that_are_due_together_follow_each_other(autojump_clock, nursery):

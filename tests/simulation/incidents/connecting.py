@@ -41,12 +41,14 @@ class Chat(simulated.Chat):
         self.expired: set[simulated.Node] = set()
         self.status = self.retry_after_s = 0
         self.connected_at: list[float] = []
+        """The attempts of the test clients, without the visits of spare users."""
         self._limit = Limit("session")
 
     @asynccontextmanager
     async def attach(self, canary):
         with self._limit.respected(canary.url, canary.name):
-            self.connected_at.append(trio.current_time())
+            if "-user-" not in canary.name:
+                self.connected_at.append(trio.current_time())
             await self.clock.sleep(self._hop_s())
             if self.status == 429:
                 raise TooManyLogins("HTTP 429", self.retry_after_s, code=http_code(429))
