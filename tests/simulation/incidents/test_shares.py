@@ -50,6 +50,8 @@ class SpreadSends(Operator):
 def closing_error(seed: int) -> float:
     """Return how far the share in RESOLVED is from the share of canary's deliveries that have failed."""
     played = play(Script("send", "lost", "one", "alone", 10, "fixed", "in place"), seed, SpreadSends)
+    if not played.messages:  # chance has sent too few heartbeats through the node, which counts as wrong
+        return 1.0
     [fault], end = played.faults, played.messages[-1]
     assert end.stage == "RESOLVED"
     truth = fmean(is_lost for at, is_lost in played.deliveries if fault.from_at <= at <= fault.until_at)
