@@ -477,7 +477,7 @@ CLIENT_ID = _attribute(
     MESSAGING,
     "The test client that sent, received, or should have received.",
 )
-PEER_MAX, PEER_END = 11, 7
+PEER_MAX, PEER_END = 11, 5
 """In a window of 1400 px, a longer name pushes the name of the span out of Jaeger's row."""
 PEER = _attribute(
     "peer.service",

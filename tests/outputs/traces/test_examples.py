@@ -63,7 +63,7 @@ def test_an_example_gets_no_node_that_is_not_on_its_path(tmp_path):
     ("node", "row"),
     [
         ("us-east-2", "us-east-2"),
-        ("chat-gateway-7d9f8b6c5d-x2k4p", "…d-x2k4p"),
+        ("chat-gateway-7d9f8b6c5d-x2k4p", "…x2k4p"),
         ("chat-12.prod.example.com", "chat-12"),
         ("192.168.100.101:8080", "192.168.100.101:8080"),
     ],
