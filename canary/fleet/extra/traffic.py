@@ -9,6 +9,7 @@ import trio
 from canary.drivers.codes import is_rate_limit
 from canary.events import (
     Alarm,
+    Aspect,
     CanaryName,
     Detached,
     ErrorCode,
@@ -44,6 +45,8 @@ class _Shard:
     strains: dict[CanaryName, Strain] = field(default_factory=dict)
     extra_at: float = -inf
     """When the last extra heartbeat was sent."""
+    working: set[Aspect] = field(default_factory=set)
+    """The kinds of call whose latest one has worked."""
 
     def permits_extra(self, now: float) -> bool:
         if not self.questions.are_open(now):
@@ -135,9 +138,18 @@ class ExtraTraffic:
             _note_arrival(shard, strain, outcome.heartbeat, 1, outcome.latency_s)
 
     def _note_call(self, call: Tried) -> None:
-        if call.error and not call.excused and (client := self._clients.get(call.canary)):
-            has_timed_out = call.at >= call.began_at + TIMEOUT_MIN_S
-            self._shards[client.canary.shard].note_failure(call.code, call.at, has_timed_out)
+        client = self._clients.get(call.canary)
+        if client is None or call.excused:
+            return
+        shard = self._shards[client.canary.shard]
+        if not call.error:
+            shard.working.add(call.aspect)
+            return
+        # Behind a load balancer, a timeout after a success has met one faulty node, and no overloaded chat.
+        is_alone = client.canary.is_balanced and call.aspect in shard.working
+        shard.working.discard(call.aspect)
+        has_timed_out = call.at >= call.began_at + TIMEOUT_MIN_S
+        shard.note_failure(call.code, call.at, is_strain=has_timed_out and not is_alone)
 
     def _note_detached(self, detached: Detached) -> None:
         # Some chats close the session of a client that sends too fast, and give no reason.

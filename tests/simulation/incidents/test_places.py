@@ -38,6 +38,11 @@ def test_a_node_that_few_calls_reach_pages_until_its_repair(script, seed):
     assert list(findings(play(script, seed))) == []
 
 
+def test_the_timeouts_of_one_of_twelve_nodes_do_not_use_up_the_budget_before_the_page():
+    played = play(Script("connect", "timed out", "new", "alone", 12, "fixed", "restart"), seed=22019829)
+    assert [finding for finding in findings(played) if finding.aspect == "missed"] == []
+
+
 def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
     played = play(Script("connect", "timed out", "new", "growing", 12, "new", "restart"), seed=938935)
     assert "have not been reached since" in played.messages[0].briefing["where"]
