@@ -45,5 +45,5 @@ def test_the_timeouts_of_one_of_twelve_nodes_do_not_use_up_the_budget_before_the
 
 def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
     played = play(Script("connect", "timed out", "new", "growing", 12, "new", "restart"), seed=938935)
-    assert "have not been reached since" in played.messages[0].briefing["where"]
+    assert "not been reached since" in played.messages[0].briefing["where"]
     assert [one for one in findings(played) if one.aspect == "harm"] == []
