@@ -144,7 +144,7 @@ class ShardResults(Struct, frozen=True, gc=False):
     recent: tuple[ResultRow, ...]
     """The latest rows. A chat without store and replay has no row for its history."""
     worst: tuple[ResultRow, ...]
-    """For each activity, the row of the time in which it hurt most. For a steady failure, that is all of it."""
+    """For each activity, the row of the time in which it hurt most: all of it, if the failure is steady."""
     lost_nodes: tuple[LostNode, ...] = ()
     connected_nodes: tuple[ConnectedNode, ...] = ()
     faulty_builds: tuple[str, ...] = ()

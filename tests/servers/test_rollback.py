@@ -67,7 +67,7 @@ def ten_pods(place: Path) -> Iterator[Site]:
 
 
 def play(on_call: OnCall, name: str, cause: Callable[[], None], repair: Callable[[], None]) -> list[Json]:
-    """Cause a fault, repair it a while after its page, and return its messages after a check of their order."""
+    """Cause a fault, repair it a while after its page, check the order of its messages, and return them."""
     earlier, pages = len(on_call.messages()), len(on_call.messages("PAGE"))
     cause()
     on_call.note(name)

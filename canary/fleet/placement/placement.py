@@ -135,15 +135,21 @@ class Placement:
                 self._open_next(now, budget)
 
     def test(self, now: float, budget: Budget) -> None:
-        """Begin the tests that the schedule has for now. Behind one address, that is at most one."""
+        """Begin the tests that the schedule has for now. Behind one address, they begin one at a time."""
         is_balanced = bool(self.occupancy.arrived_at)
-        # Most failures look like strain, so the pause after one would prevent the tests that locate it.
-        pay = budget.spend_on_alert if self.schedule.is_urgent(now) else partial(budget.spend, Extra.RENEWAL)
-        for client in self.schedule.extra(now):
-            if self._test_with(client, now, pay) and is_balanced:
-                return
+        if self.schedule.is_urgent(now):
+            # Most failures look like strain, so the pause after one would prevent the tests that locate it.
+            self._test_extra(now, budget.spend_on_alert)
+        elif not self.occupancy.needs.is_searching(self.occupancy.shard.name):
+            # The search for a failure needs the budget, and its sessions count as tests too.
+            self._test_extra(now, partial(budget.spend, Extra.RENEWAL))
         if self.schedule.is_due(now) and not (is_balanced and self._has_second_session):
             self._test_regularly(now)
+
+    def _test_extra(self, now: float, pay: Callable[[float], bool]) -> None:
+        for client in self.schedule.extra(now):
+            if self._test_with(client, now, pay) and client.canary.is_balanced:
+                return
 
     def _test_with(self, client: Client, now: float, pay: Callable[[float], bool]) -> bool:
         begin = client.renew_early if self._tests_by_renewal(client) else client.connect_beside

@@ -215,7 +215,7 @@ def verdict_chart(
 def availability_chart(
     steps: Sequence[ChartStep], step_s: float, scale: Scale, incident: TimeSpan | None = None
 ) -> VerdictChart:
-    """Return a stacked chart with the shares of the due deliveries that arrived in time, failed, and were not watched.
+    """Return a stacked chart of the due deliveries: those in time, the failed, and the unwatched.
 
     During an `incident`, the columns have the `failed_shares`. Their titles have their own counts.
     """

@@ -78,7 +78,7 @@ def draw_deploy(seed: int) -> Deploy:
     policy, others = POLICIES[seed % len(POLICIES)], random.choice([0, 20, 200])
     agents, limit = random.choice([1, 1, 2]), LIMITS[seed % len(LIMITS)]
     keys = [f"min_nodes = {NODES}"]
-    if limit and agents > 1:  # as the manual asks
+    if limit:  # as the manual asks
         keys.append(f"canaries = {NODES}")
     chat = ChatShape("balancer", policy=policy, others=others, keys=tuple(keys))
     times = {"period_s": random.choice([2.0, 5.0, 5.0]), "renew_s": 180.0, "poll_s": 8.0, "evaluate_s": 4.0}

@@ -63,7 +63,9 @@ LOST_S = (60.0, 10.0)
 Calls are seconds apart, so the first that fails may come long after the drop."""
 
 FINAL_S = 15.0
-"""So long after its deadline, a delivery is final for the worst and the mean. Lost sessions have their alarm by then."""
+"""So long after its deadline, a delivery is final for the worst and the mean.
+
+Lost sessions have their alarm by then."""
 
 NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
 
