@@ -300,7 +300,7 @@ def test_an_open_incident_states_no_doubt_and_no_advice_about_a_node_that_is_gon
     assert "n2" in briefing(record).next_step
     gone = replace(record, unreached_nodes=("n2",))
     searching = replace(gone, has_paused=True, unobserved=Unobserved.MOVED)
-    assert [briefing(state).next_step for state in (gone, searching)] == ["", ""]
+    assert [briefing(state).advice for state in (gone, searching)] == [Advice(Action.READ_CHAT_LOGS), None]
     assert "may still go on" not in briefing(searching).text
     assert "may still go on" in briefing(replace(searching, resolved_wall=ONSET + 900)).headline
 

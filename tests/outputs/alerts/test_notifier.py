@@ -792,7 +792,7 @@ async def test_a_new_destination_gets_open_incidents_and_no_earlier_ones(path):
             await until(receiver, 1)
         (request,) = receiver.requests
         assert (request.json["type"], request.json["data"]["subject"]) == ("incident.opened", "i2")
-        assert request.json["data"]["also"] == ["late"]
+        assert request.json["data"]["also"] == ["rejected"]
 
 
 async def test_a_destination_gets_each_of_two_incidents_once_although_the_agent_restarts_between(path):

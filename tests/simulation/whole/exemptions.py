@@ -186,6 +186,20 @@ def is_forgotten(run: Run, message: Alert, at: float) -> bool:
     return message.destination != "pager" and any(message.at < one <= at for one in host.journal_lost_at)
 
 
+def is_searching(run: Run, incident: Incident, at: float) -> bool:
+    """While an agent searches for a failure whose connections have ended, no test can show its end.
+
+    Doubt is no message, so the last one stands until the search has a result.
+    """
+    for life in (life for host in run.hosts for life in host.lives if life.from_at <= at <= life.until_at):
+        states = {event.incident.id: event.incident for changed_at, event in life.changes if changed_at <= at}
+        for state in states.values():
+            is_alike = state.function == incident.function and set(state.shards) & set(incident.shards)
+            if is_alike and state.unobserved and state.resolved_wall is None:
+                return True
+    return False
+
+
 def has_younger_sessions(run: Run, incident: Incident, at: float) -> bool:
     """A failure that began late in a run may need sessions of that age. The next run must wait for them."""
 

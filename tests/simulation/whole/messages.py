@@ -92,6 +92,7 @@ class Claims:
             )
             is_silenced |= exemptions.is_forgotten(self._run, self._message, at)
             is_silenced |= exemptions.has_younger_sessions(self._run, self._incident, at)
+            is_silenced |= exemptions.is_searching(self._run, self._incident, at)
             found = [] if is_silenced else list(self.falsehoods(at))
             false_since = {one.said: false_since.get(one.said, at) for one in found}
             if overdue := [(at, one) for one in found if at >= false_since[one.said] + exemptions.LAST_S]:
