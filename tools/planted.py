@@ -308,8 +308,8 @@ BUGS = (
     Bug(
         "cause: the advice is to do nothing",
         "outputs/briefing/next_step",
-        "to_build) if step.action else None",
-        "to_build) if not step.action else None",
+        "return Advice(step.action, tuple(names), to_build)",
+        "return None",
         play="dead_node",
     ),
     Bug(

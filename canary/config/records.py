@@ -281,7 +281,7 @@ class Shard:
     connect_every_s: float = 0.0
     """The interval at which each region opens a short session, to test whether clients can connect and to
     find nodes. Without this key it follows from the shard's other calls, and is at least 4 s;
-    `canary config` prints it."""
+    `canary config --details` prints it."""
     ip_version: int = 0
     """With `address_per_node`: 4 or 6, if the nodes have addresses of both versions and the chat listens on
     only one."""

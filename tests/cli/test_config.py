@@ -29,6 +29,7 @@ def test_twenty_shards_with_the_usual_warnings_fit_a_terminal_of_80_by_24(tmp_pa
     shown = invoke("config", cwd=tmp_path, SECRET=SECRET).stdout
     assert len(wrap(shown, 80).splitlines()) < 24
     words = " ".join(shown.split())
+    assert re.search(r"at most \d+ connections", words)
     assert "shard-3 one address eu text + 1" in words
     assert "16 more" in words
     assert "no message arrives 6 s" in words

@@ -12,7 +12,7 @@ from canary.cli.actions.config_details import DIRECT, details, kept_s
 from canary.cli.actions.config_screen import screen
 from canary.cli.actions.costs import application_lines, budget_lines
 from canary.cli.actions.footprint import footprints
-from canary.cli.actions.node_times import cut_off_lines, cut_off_times, nameless_warning
+from canary.cli.actions.node_times import cut_off_lines, cut_off_times, nameless_warning, session_lines
 from canary.cli.actions.pitfalls import pitfall_warnings, storage_warnings
 from canary.cli.actions.routing import routing_fields
 from canary.cli.configuration import load_plan
@@ -97,6 +97,7 @@ def config(
     parts = [*screen(plan, further, usage, promised, warnings), ""]
     if with_details:
         parts += cut_off_lines(plan, promised)
+        parts += session_lines(plan)
         parts += details(plan, further, regions, usage, promised, ways, created)
     else:
         parts.append("Limits, smaller losses and more: canary config --details")

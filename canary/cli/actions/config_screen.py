@@ -9,7 +9,7 @@ from rich.text import Text
 from canary.cli.actions.alert_times import alert_times
 from canary.cli.actions.config_sending import period_text, sending_lines
 from canary.cli.actions.costs import bill_lines, extra_line, millions
-from canary.cli.actions.node_times import drain_lines, session_lines
+from canary.cli.actions.node_times import drain_lines, sessions_max
 from canary.cli.actions.routing import routing_lines
 from canary.config import Shard
 from canary.config.document import DEFAULT_FLEET
@@ -38,11 +38,11 @@ def screen(
     names = [f"fleet {config.fleet}"] if config.fleet != DEFAULT_FLEET else []
     names += [f"agent {plan.instance}"] if plan.instance else []
     subject = ", ".join(names) or "The plan"
-    yield Text(f"{subject}: a heartbeat of each sender every {period_text(plan)}", "bold")
+    load = f"a heartbeat of each sender every {period_text(plan)}, at most {sessions_max(plan)} connections"
+    yield Text(f"{subject}: {load}", "bold")
     yield FittedTable(_shard_table(plan, usage))
     if any(shard.users for shard in config.shards):
         yield "The accounts are those of `users`, and further ones that test for leaks or probe functions."
-    yield from session_lines(plan)
     yield from drain_lines(plan)
     yield from sending_lines(plan)
     for beside in further:

@@ -105,16 +105,20 @@ def cut_off_lines(plan: Plan, promised: Sequence[Promise]) -> Iterator[str]:
         )
 
 
+def sessions_max(plan: Plan) -> int:
+    """Return the most sessions that this agent holds at once."""
+    # Each test client may have a second session, and one spare user of each shard may be visiting.
+    visits = sum(bool(load.spare_users) for load in plan.loads)
+    return 2 * (len(plan.canaries) + len(plan.reserve)) + len(probe_users(plan.probes)) + visits
+
+
 def session_lines(plan: Plan) -> Iterator[str]:
-    """Yield the most connections that this agent holds, and how often it tests new ones."""
+    """Yield the most connections that this agent holds, and how often it tests new ones, for `--details`."""
     clients, added = len(plan.canaries), len(plan.reserve)
-    users = (
-        f"{clients} to {clients + added} test clients (`canaries`)" if added else f"{clients} test clients"
-    )
-    # Each may have a second session. A spare user visits one test client at a time.
-    most = 2 * (clients + added) + len(probe_users(plan.probes))
-    most += sum(load.receivers for load in plan.loads if load.spare_users)
-    yield f"Connections: at most {most} sessions for {users}, and one for each HTTP call."
+    users = f"{clients} test clients"
+    if added:
+        users = f"{clients} to {clients + added} test clients (`canaries`)"
+    yield f"Connections: at most {sessions_max(plan)} sessions for {users}, and one for each HTTP call."
     every_s = max(connect_every_s(plan.config, plan.config.shard(load.shard)) for load in plan.loads)
     if every_s < inf:
         yield f"Connecting is tested every {duration_text(every_s)} (`connect_every`)."
