@@ -305,9 +305,14 @@ class RoutedDriver:
                     self._note_failed_attempt(owner, address, error)
                 raise
             session = RoutedHeartbeats(as_direct(opened), canary, self._name, address)
+            # A pod may report its name only when a client joins a channel, which an outsider never does.
+            names_pod = canary.member or opened.node != UNKNOWN
+            if not names_pod:
+                session.node = self._name.node_at(address)
             stack.enter_context(self._occupying(occupants, session))
             if owner is not None:
-                self._name.note_node(address, session.node, session.build)
+                if names_pod:
+                    self._name.note_node(address, session.node, session.build)
                 stack.enter_context(occupants.keeping(session, owner))
             yield session
 

@@ -3,6 +3,7 @@
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from random import Random
 
@@ -17,6 +18,7 @@ from canary.drivers.net.pinning import PIN
 from canary.drivers.network import Sockets, count_nodes
 from canary.drivers.plugins import Drivers
 from canary.events import (
+    UNKNOWN,
     Acked,
     Alarm,
     Attached,
@@ -490,3 +492,22 @@ def test_the_limit_that_an_earlier_version_has_stored_is_logged_once_and_limits_
     story = play(script, nodes=5, memory=memory)
     assert sum("`canaries = 3`" in line for line in story.said) == 1
     assert memory.connection_limits == {}
+
+
+class ChatThatNamesPodsAtTheJoin(ChatWithUsers):
+    @asynccontextmanager
+    async def attach(self, canary):
+        if not canary.member:
+            await trio.sleep(0.5)  # so that it connects last
+        async with super().attach(canary) as session:
+            session.node = session.node if canary.member else UNKNOWN
+            yield session
+
+
+def test_an_outsider_that_learns_no_name_leaves_the_pod_its_name():
+    def before(world):
+        world.chats["chat"] = ChatThatNamesPodsAtTheJoin(world, config_with('url = "http://chat"').shards[0])
+
+    story = play(lambda story: trio.sleep(10), before=before)
+    reached = story.of(NodesReached)[-1]
+    assert (reached.nodes, reached.untested) == (("pod-1", "pod-2", "pod-3"), ())
