@@ -508,6 +508,9 @@ def test_an_outsider_that_learns_no_name_leaves_the_pod_its_name():
     def before(world):
         world.chats["chat"] = ChatThatNamesPodsAtTheJoin(world, config_with('url = "http://chat"').shards[0])
 
-    story = play(lambda story: trio.sleep(10), before=before)
+    async def script(story):
+        await trio.sleep(10)
+
+    story = play(script, before=before)
     reached = story.of(NodesReached)[-1]
     assert (reached.nodes, reached.untested) == (("pod-1", "pod-2", "pod-3"), ())

@@ -278,6 +278,7 @@ async def test_a_canary_is_back_within_seconds_on_a_node_that_was_down_for_a_min
 @pytest.mark.parametrize("is_in_doubt", [False, True])
 async def test_refusals_bring_quick_tests_for_a_minute(autojump_clock, nursery, is_in_doubt):
     stage = await Stage(cycle("abc").__next__, "min_nodes = 3").start(nursery)
+    stage.has_lost_witness = False  # the sessions of a search would replace the tests
     stage.choose, stage.attempts, stage.is_connect_in_doubt = refuse, 0, is_in_doubt
     await trio.sleep(CONNECT_MIN_S + 2 + SEARCH_S)
     assert 0.8 < stage.attempts / (3 * SEARCH_S / SEARCH_EVERY_S) < 1.1
