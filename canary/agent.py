@@ -146,7 +146,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
         if agent.journal is not None and agent.traces and (to := config.traces).endpoint is not None:
             await stack.enter_async_context(
                 exporter_process(
-                    TraceExport(agent.journal, to.endpoint, to.protocol, to.successes),
+                    TraceExport(agent.journal, to.endpoint, to.protocol, to.successes, to.short_names),
                     agent.say_export or agent.say,
                 )
             )

@@ -403,7 +403,7 @@ def _traces_text(collector: str) -> str:
     lines = ["[traces]", *(f"{name} = {_quoted(value)}" for name, value in keys.items())]
     if not view:  # a collector's address does not show where its traces can be seen
         lines[-1] += '  # no links; write it like "https://jaeger.example.com/trace/{trace_id}"'
-    return "\n".join(["", *lines, ""])
+    return "\n".join(["", *lines, "short_names = true  # long node names fit Jaeger's rows", ""])
 
 
 def function_lines(names: Sequence[str]) -> list[str]:

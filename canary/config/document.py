@@ -274,7 +274,8 @@ def _traces(table: "Table") -> Traces:
     default = Traces()
     endpoint, protocol = _otlp(table, "TRACES")
     view = table.text("view", default.view, may_be_empty=True)
-    traces = Traces(endpoint, protocol, table.share("successes", default.successes), view)
+    successes = table.share("successes", default.successes)
+    traces = Traces(endpoint, protocol, successes, view, table.flag("short_names", default.short_names))
     if (
         traces.view
         and not traces.view.count("{") == traces.view.count("}") == traces.view.count("{trace_id}") == 1

@@ -381,6 +381,9 @@ class Traces:
     """The share of delivered heartbeats whose traces are exported. Traces of failed heartbeats are always exported."""
     view: str = "http://127.0.0.1:16686/trace/{trace_id}"
     """The URL that links to a trace, with the placeholder `{trace_id}`. Empty: no links."""
+    short_names: bool = False
+    """If true, the attribute `peer.service` has only the host or the end of a long node name, so that
+    Jaeger's rows have room for the name of the span. `canary init` writes true."""
 
 
 @dataclass(frozen=True, slots=True)

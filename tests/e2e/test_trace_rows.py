@@ -89,10 +89,10 @@ def arrive(rig: Rig, kind: Kind, beat) -> None:
             rig.receive(beat, FAR, FAR)
 
 
-def export(journal: Path, jaeger: Jaeger) -> None:
+def export(journal: Path, jaeger: Jaeger, *flags: str) -> None:
     words = ["--journal", journal, "--endpoint", jaeger.otlp_url, "--successes", "1", "--until-drained"]
     done = subprocess.run(
-        [sys.executable, "-m", "canary.outputs.traces.exporter", *words],
+        [sys.executable, "-m", "canary.outputs.traces.exporter", *words, *flags],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -218,7 +218,7 @@ def test_long_pod_names_leave_room_for_the_names_of_the_spans(jaeger_with_pages,
     result = replace(result, node=pod, settled=routes, looks=looks)
     with open_journal(tmp_path / "journal.sqlite", FLEET, time.time() - 60) as journal:
         journal.append([result])
-    export(tmp_path / "journal.sqlite", jaeger_with_pages)
+    export(tmp_path / "journal.sqlite", jaeger_with_pages, "--short-names")
     trace = whole_trace(jaeger_with_pages, [result])
     open_page(chromium, f"{jaeger_with_pages.query_url}/trace/{trace['traceID']}", ".span-row")
     chromium.picture(tmp_path / "page.png", whole=False)

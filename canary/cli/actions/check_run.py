@@ -73,7 +73,9 @@ class CommandCheck(spot_check.SpotCheck):
         traces = self.plan.config.traces
         if traces.endpoint is None:
             return False
-        export = TraceExport(journal.path, traces.endpoint, traces.protocol, traces.successes)
+        export = TraceExport(
+            journal.path, traces.endpoint, traces.protocol, traces.successes, traces.short_names
+        )
         await export_rest(export, said.append, within_s=self.export_s)
         examples = [example.heartbeat for example in summary.examples]
         return await trio.to_thread.run_sync(_are_collected, journal.path, examples)

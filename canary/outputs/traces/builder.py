@@ -437,17 +437,7 @@ def _messaging(closed: Closed, operation: str, client: str) -> Attributes:
 
 
 def peer_attributes(node: str | None) -> Attributes:
-    return {spans.PEER: _row_name(node), spans.PEER_NAME: node} if node and node != UNKNOWN else {}
-
-
-def _row_name(node: str) -> str:
-    # Hosts differ before their domain, and pods at their end. An IP address has no part to spare.
-    host = node.partition(".")[0]
-    if len(node) <= spans.PEER_MAX or host.isdigit():
-        return node
-    if 0 < len(host) <= spans.PEER_MAX:
-        return host
-    return f"…{(host or node)[-spans.PEER_END :]}"
+    return {spans.PEER: node, spans.PEER_NAME: node} if node and node != UNKNOWN else {}
 
 
 def _route_attributes(settled: Settled) -> Attributes:

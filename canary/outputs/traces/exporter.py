@@ -4,7 +4,8 @@ This is a process of its own that reads the journal and keeps its cursors there.
 therefore delays traces but loses none, and encoding spans takes no time from the agent. `process.py` runs it beside
 an agent. By hand:
 
-    python -m canary.outputs.traces.exporter --journal PATH [--endpoint URL] [--protocol grpc] [--successes SHARE] [--until-drained]
+    python -m canary.outputs.traces.exporter --journal PATH [--endpoint URL] [--protocol grpc]
+        [--successes SHARE] [--short-names] [--until-drained]
 
 Without --until-drained it runs until SIGTERM or Ctrl-C and then makes a last attempt.
 
@@ -58,6 +59,7 @@ from canary.outputs.traces.sampling import (
     FAILED_CURSOR,
     PROBES_CURSOR,
 )
+from canary.outputs.traces.short_names import with_short_name
 
 BATCH_MAX = 100
 """Heartbeats in one request: about 1,000 spans, half a megabyte."""
@@ -161,6 +163,7 @@ class Exporter:
     parent: int | None
     """Process id of the agent, or None. When the agent is gone, the exporter ends."""
     probe_every_s: float = field(default=PROBE_EVERY_S, kw_only=True)
+    short_names: bool = field(default=False, kw_only=True)
     _failures: int = field(default=0)
     _tracks: list["_Track"] = field(default_factory=list)
     _is_down: bool = False
@@ -252,6 +255,8 @@ class Exporter:
                 given_up.add(row.position)
                 self._report_bug(error)
             places.append(_Row(row.position, begin, len(spans)))
+        if self.short_names:
+            spans = [with_short_name(span) for span in spans]
         batch = _Batch(places, [spans], refused=given_up)
         for _ in range(self._failures):
             if not halve_last(batch.waiting, _size):
@@ -407,6 +412,7 @@ def main(arguments: Sequence[str] | None = None, stop: threading.Event | None = 
     parser.add_argument(
         "--successes", type=float, default=0.1, help="share of the successful heartbeats to export, 0 to 1"
     )
+    parser.add_argument("--short-names", action="store_true", help="shorten long node names in peer.service")
     parser.add_argument("--until-drained", action="store_true", help="end when everything is exported")
     parser.add_argument(
         "--within", type=float, default=0.0, metavar="SECONDS", help="end this long after the first request"
@@ -439,7 +445,16 @@ def _export_journal(given: argparse.Namespace, collector: Collector, stop: threa
         _wait_alone(lock, stop)
         if given.within:
             signal.setitimer(signal.ITIMER_REAL, given.within)
-        exporter = Exporter(journal, collector, given.successes, stop, _complain, Random(), given.parent)
+        exporter = Exporter(
+            journal,
+            collector,
+            given.successes,
+            stop,
+            _complain,
+            Random(),
+            given.parent,
+            short_names=given.short_names,
+        )
         drained = exporter.run(given.until_drained)
         left = sum(
             rows for name, rows in journal.waiting().items() if name in (CURSOR, FAILED_CURSOR, PROBES_CURSOR)

@@ -48,6 +48,8 @@ class TraceExport(NamedTuple):
     protocol: str = "http/protobuf"
     successes: float = 1.0
     """Share of the successful heartbeats to export, 0 to 1. All others are always exported."""
+    short_names: bool = False
+    """As `[traces] short_names`."""
 
 
 @asynccontextmanager
@@ -89,6 +91,8 @@ async def _set_after(stopping: trio.Event, after_s: float) -> None:
 def _command(export: TraceExport) -> list[str]:
     command = [sys.executable, "-m", "canary.outputs.traces.exporter", "--journal", str(export.journal)]
     command += ["--protocol", export.protocol, "--successes", str(export.successes)]
+    if export.short_names:
+        command.append("--short-names")
     return [*command, "--parent", str(os.getpid())]
 
 

@@ -477,20 +477,18 @@ CLIENT_ID = _attribute(
     MESSAGING,
     "The test client that sent, received, or should have received.",
 )
-PEER_MAX, PEER_END = 11, 5
-"""In a window of 1400 px, a longer name pushes the name of the span out of Jaeger's row."""
 PEER = _attribute(
     "peer.service",
     "string",
     [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
-    "The node that answered the request, or that serves the receiver, for Jaeger's row of the span. "
-    f"A name of over {PEER_MAX} characters loses its domain, or keeps only its end. Absent if it is unknown.",
+    "The node that answered the request, or that serves the receiver. Jaeger shows it in the row of the "
+    "span. `[traces] short_names` shortens it. Absent if it is unknown.",
 )
 PEER_NAME = _attribute(
     "service.peer.name",
     "string",
     [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
-    "The whole name of that node.",
+    "The same, under its name in newer conventions. It is never shortened.",
 )
 
 WORST_FIRST = (

@@ -3,12 +3,10 @@
 import json
 from urllib.parse import parse_qsl, urlsplit
 
-import pytest
 from msgspec.structs import replace
 
 from canary.events import Attached, Deploy
 from canary.outputs.traces import spans
-from canary.outputs.traces.builder import peer_attributes
 from canary.outputs.traces.links import jaeger_links
 from tests.journal.journals import opened
 from tests.outputs.collector import Collector
@@ -57,16 +55,3 @@ def test_an_example_that_ends_after_the_alert_has_the_blame_in_its_own_spans(tmp
 def test_an_example_gets_no_node_that_is_not_on_its_path(tmp_path):
     _, exported = exported_in_turn(tmp_path, [missing(PATH)], [paging("n7")])
     assert exported[-1].attributes.keys() == {spans.INCIDENT, spans.SYNTHETIC}
-
-
-@pytest.mark.parametrize(
-    ("node", "row"),
-    [
-        ("us-east-2", "us-east-2"),
-        ("chat-gateway-7d9f8b6c5d-x2k4p", "…x2k4p"),
-        ("chat-12.prod.example.com", "chat-12"),
-        ("192.168.100.101:8080", "192.168.100.101:8080"),
-    ],
-)
-def test_a_row_keeps_the_part_of_a_long_name_in_which_nodes_differ(node, row):
-    assert peer_attributes(node) == {spans.PEER: row, spans.PEER_NAME: node}
