@@ -24,6 +24,8 @@ UNNOTICED_S = 10.0
 HURRIED_STEP_S = 0.05
 """The pause between two candidates at the start, and in a spot check."""
 
+FREQUENT_RENEWAL_S = 60.0
+
 
 class Placement:
     """Implements `canary.fleet.client.Placer`.
@@ -167,10 +169,20 @@ class Placement:
         candidates = self._searches.for_test(now) if may_explore else ()
         if any(self._open(candidate, now, _is_free) for candidate in candidates):
             return
-        for client in self.schedule.members():
+        for client in self._regular_testers():
             if client.connect_beside():
                 self.schedule.note_attempt(client, now)
                 return
+
+    def _regular_testers(self) -> list[Client]:
+        """Members take turns, because their addresses or accounts may lead to different nodes.
+
+        Behind one address, frequent renewals already try each account. Then one member is enough.
+        """
+        members = self.schedule.members()
+        if self.occupancy.arrived_at and self.occupancy.turns.renew_s <= FREQUENT_RENEWAL_S:
+            members.sort(key=self.occupancy.clients.index, reverse=True)
+        return members
 
     def _open_next(self, now: float, budget: Budget) -> None:
         for candidate in self._searches.candidates(now):

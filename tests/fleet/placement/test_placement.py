@@ -343,3 +343,14 @@ async def test_during_a_failure_renewals_move_no_canary_to_the_node_of_another(a
     await trio.sleep(1800)
     sessions = [(one.canary, one.node) for one in stage.of(Attached)]
     assert len(set(sessions)) == 3 < len(sessions)
+
+
+@pytest.mark.parametrize(("lines", "testers"), [("", 3), ('[heartbeat]\nrenew = "45s"', 1)])
+async def test_members_take_turns_to_test_unless_renewals_are_frequent(
+    autojump_clock, nursery, lines, testers
+):
+    stage = await Stage(lambda: UNKNOWN, lines, renew_s=1000).start(nursery)
+    await trio.sleep(5)
+    stage.told.clear()
+    await trio.sleep(30)
+    assert len({attempt.canary for attempt in stage.of(Tried)}) == testers
