@@ -143,7 +143,10 @@ def explain(
     table = _Table(counted, tolerated_loss, names, no_values)
     while len(rules) < RULES_MAX and (extension := table.best()) is not None:
         for part in table.parts(extension, RULES_MAX - len(rules)):
-            rules.append(Rule(tuple(sorted(table.descriptions(part), key=_preference)), table.rate(part)))
+            descriptions = sorted(table.descriptions(part), key=_preference)
+            if aspect is Aspect.LEAK:  # the receiver's node knows to which channels its clients belong
+                descriptions.sort(key=_names_sender)
+            rules.append(Rule(tuple(descriptions), table.rate(part)))
             table.remove(part)  # the next rule is found in the cells that are left
     if any({"sender", "sender.node"} <= dict(rule.conjunctions[0]).keys() for rule in rules):
         # Senders take turns, so it is chance which of them has used the node while it failed.
@@ -471,6 +474,10 @@ def _preference(conjunction: Conjunction) -> tuple[bool, list[int], Conjunction]
     # A canary that never had a session has met no build. That is an effect of its failure.
     has_unknown = any(value == UNKNOWN for _, value in conjunction)
     return has_unknown, sorted(PREFERENCE.index(name) for name, _ in conjunction), conjunction
+
+
+def _names_sender(conjunction: Conjunction) -> bool:
+    return any(name in _SENDER for name, _ in conjunction)
 
 
 def _has_node(labels: Labels) -> bool:

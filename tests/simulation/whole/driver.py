@@ -21,6 +21,7 @@ from canary.drivers import (
 from canary.drivers.probes import Action, Notice, Performed, Signal
 from canary.drivers.stream import open_driver
 from canary.events import Canary, Heartbeat
+from canary.functions import Role
 from tests.fleet.probes.fake_chat import FakeChat
 from tests.simulation.chat import CALL_S, DEAF_ACCOUNT, Chat, DirectSession, Node
 from tests.simulation.whole.deployment import shard_in_chat
@@ -81,7 +82,9 @@ class Functions(FakeChat):
 
     def _fails(self, function: str, user: Canary) -> bool:
         is_broken = function in self.nodes[user.name].broken_functions
-        self._record.add_probe("probe", self._party(user), function, is_broken)
+        # The chat asks for every session whether it would leak, but canary removes only peers.
+        if function != "member_removed" or f"-{Role.PEER.value}-" in user.name:
+            self._record.add_probe("probe", self._party(user), function, is_broken)
         return is_broken
 
     def _emit(self, function: str, users: Any, notice: Notice, key: str, **more: Any) -> None:
