@@ -184,6 +184,9 @@ class Reading:
         results = read(min(from_at, self._read_from_at(due.now)))
         self._count(due.rounds, results, from_at)
         has_failed = count_affected(results) > 0
+        if has_failed and not due.now.failed:  # sessions may have failed long before the first delivery
+            first_at = min(one.due_at for one in results if one.is_affected)
+            results = [one for one in results if one.due_at > first_at - self._round_s]
         if self._failure.has_stopped or (window := self._window(results, due.now, has_failed)) is None:
             return
         counted = self._evenly(window.results)
