@@ -17,6 +17,7 @@ from canary.events import (
     Acked,
     Attached,
     EventHandlers,
+    HeartbeatId,
     Labels,
     Live,
     Looked,
@@ -64,6 +65,7 @@ class Coverage:
         self._crossings = {shard: Crossings() for shard in shards}
         canaries = (*plan.canaries, *plan.reserve)
         self._met_by = {one.name: placements.met[one.shard] for one in canaries if one.is_balanced}
+        self._first_heartbeat: dict[str, HeartbeatId] = {}
         self._reported: dict[str, NodesReached] = {}
         self._failed: set[str] = set()
         self._began_at = inf
@@ -144,19 +146,24 @@ class Coverage:
         return pods, pods - len(shard.entries) - (reserve.serving if reserve else 0)
 
     def _note_deliveries(self, batch: Deliveries) -> None:
-        if crossings := self._crossings.get(batch.arrivals.heartbeat.shard):
+        arrivals = batch.arrivals
+        if arrivals.heartbeat.shard in self._crossings:
             for place in batch.places:
-                self._note(crossings, batch.arrivals.routes[place], batch.arrivals.labels[place], batch.at)
+                self._note(arrivals.heartbeat.id, arrivals.routes[place], arrivals.labels[place], batch.at)
 
     def _note_outcome(self, outcome: Outcome) -> None:
         if outcome.live in (Live.OVERDUE, Live.MISSED):
             self._failed.add(outcome.labels.shard)
-        elif outcome.live is Live.ARRIVED and (crossings := self._crossings.get(outcome.labels.shard)):
-            self._note(crossings, outcome.route, outcome.labels, outcome.at)
+        elif outcome.live is Live.ARRIVED and outcome.labels.shard in self._crossings:
+            self._note(outcome.heartbeat, outcome.route, outcome.labels, outcome.at)
 
-    def _note(self, crossings: Crossings, route: Route, labels: Labels, at: float) -> None:
+    def _note(self, heartbeat: HeartbeatId, route: Route, labels: Labels, at: float) -> None:
         sender = self._listed_node.get(route.sender, labels.sender.node)
-        crossings.note(sender, self._listed_node.get(route.receiver, labels.receiver.node), at)
+        receiver = self._listed_node.get(route.receiver, labels.receiver.node)
+        # One heartbeat cannot have crossed to all nodes, and without a name any may be the sender's own.
+        is_first = self._first_heartbeat.setdefault(labels.shard, heartbeat) == heartbeat
+        if sender != UNKNOWN or not is_first:
+            self._crossings[labels.shard].note(sender, receiver, at)
 
     def _note_answer(self, answer: Acked | Looked) -> None:
         canary = answer.asker if isinstance(answer, Looked) else sender_of(answer.heartbeat)
