@@ -21,7 +21,7 @@ from canary.events import Alarm, IncidentChanged, Kind, Probed, Settled, Verdict
 from canary.judge.batches import flat
 from canary.judge.place.place import incident_place
 from canary.outputs.briefing import briefing
-from canary.plan import make_plan
+from canary.plan import connect_every_s, make_plan
 from canary.recipes import RECIPES
 from tests.drivers.custom.chats import KEY, ONE, SECRET
 from tests.drivers.custom.listening import listen
@@ -76,12 +76,14 @@ async def test_the_events_that_the_chats_own_client_survives_cause_no_page(autoj
             await trio.sleep(61)
             counts.append(len(chat.clients))
 
-    events, said = await play(chat, recipe(name), disturb)
+    config = recipe(name)
+    events, said = await play(chat, config, disturb)
     assert_silent(events, said, {Verdict.DELIVERED, Verdict.VOID})
     verdicts = [event.verdict for event in flat(events) if isinstance(event, Settled)]
     assert verdicts.count(Verdict.VOID) < 0.05 * len(verdicts)
     assert max(counts) <= 9
-    assert chat.logins <= (50 if name == "tinode" else 12)  # each connection to Tinode is a login
+    connect_tests = (21 + 4 * 61) / connect_every_s(config, config.shards[0])
+    assert chat.logins <= (50 + connect_tests if name == "tinode" else 12)  # each connection to it is a login
 
 
 @CLUSTERED

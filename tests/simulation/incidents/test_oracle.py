@@ -33,7 +33,7 @@ def test_a_plain_incident_is_right(played):
         ("change", '"changed": ""', '"changed": "Changed: n1 got build v1."'),
         ("duration", r'("last_failure": "[^T]+T08):01', r"\1:02"),
         ("harm", r'"names": \["n\d"', '"names": ["n9"'),
-        ("surfaces", r"up to \d+%", "up to 30%"),
+        ("surfaces", r"\d+% of messages did", "30% of messages did"),
     ],
 )
 def test_a_falsehood_is_found(played, aspect, pattern, false):
