@@ -29,6 +29,7 @@ from canary.events import (
     sender_of,
 )
 from canary.fleet.nodes import Following
+from canary.fleet.placement.occupancy import is_named
 from canary.fleet.placement.placements import Placements
 from canary.fleet.reserve import Reserve
 from canary.fleet.sender import ReportFact
@@ -167,7 +168,7 @@ class Coverage:
 
     def _note_answer(self, answer: Acked | Looked) -> None:
         canary = answer.asker if isinstance(answer, Looked) else sender_of(answer.heartbeat)
-        if answer.node not in ("", UNKNOWN) and (met := self._met_by.get(canary)):
+        if is_named(answer.node) and (met := self._met_by.get(canary)):
             met.note_answer(answer.node, answer.at, is_of_send=isinstance(answer, Acked))
 
     def _note_failed_read(self, call: Tried) -> None:
@@ -180,7 +181,7 @@ class Coverage:
         fact, met = probe.fact, self._placements.met[shard]
         if met not in self._met_by.values() or not isinstance(fact, Attached | Acked):
             return
-        if fact.node in ("", UNKNOWN):
+        if not is_named(fact.node):
             return
         if isinstance(fact, Attached):
             met.note_probe(fact.node, fact.at)

@@ -186,16 +186,20 @@ async def test_the_chat_has_to_wait_while_many_messages_are_unread(odd, canary, 
     nursery.cancel_scope.cancel()
 
 
+async def answer_only_handshake(protocol, stream, data):
+    protocol.receive_data(data)
+    for event in protocol.events_received():
+        if isinstance(event, Request):
+            protocol.send_response(protocol.accept(event))
+            await stream.send_all(b"".join(protocol.data_to_send()))
+
+
 async def test_a_cancelled_session_is_closed_as_going_away(nursery):
     protocol, ended = ServerProtocol(), trio.Event()
 
     async def accept(stream):
         async for data in stream:
-            protocol.receive_data(data)
-            for event in protocol.events_received():
-                if isinstance(event, Request):
-                    protocol.send_response(protocol.accept(event))
-                    await stream.send_all(b"".join(protocol.data_to_send()))
+            await answer_only_handshake(protocol, stream, data)
         ended.set()
 
     (listener,) = await nursery.start(partial(trio.serve_tcp, accept, 0, host="127.0.0.1"))
@@ -216,11 +220,7 @@ async def test_a_chat_that_does_not_answer_the_close_is_left_after_a_second(
     async def stay_open(stream):
         protocol = ServerProtocol()
         async for data in stream:
-            protocol.receive_data(data)
-            for event in protocol.events_received():
-                if isinstance(event, Request):
-                    protocol.send_response(protocol.accept(event))
-                    await stream.send_all(b"".join(protocol.data_to_send()))
+            await answer_only_handshake(protocol, stream, data)
             if protocol.close_rcvd is not None:
                 codes.append(protocol.close_rcvd.code)
         codes.append("closed")

@@ -25,6 +25,7 @@ HURRIED_STEP_S = 0.05
 """The pause between two candidates at the start, and in a spot check."""
 
 FREQUENT_RENEWAL_S = 60.0
+"""With renewals at most this far apart, an account needs no further tests of connecting."""
 
 
 class Placement:

@@ -35,7 +35,7 @@ class NameServer(trio.abc.HostnameResolver):
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (answer, port))]
 
     async def getnameinfo(self, *_: Any) -> tuple[str, str]:
-        raise NotImplementedError
+        raise NotImplementedError  # Trio's interface requires this method, but no test calls it
 
     async def dial(self) -> tuple[str, float]:
         """Connect by name, and return the address that was reached and the seconds that it took."""

@@ -443,7 +443,7 @@ class DualStackResolver(trio.abc.HostnameResolver):
         return answers
 
     async def getnameinfo(self, sockaddr, flags):
-        raise NotImplementedError
+        raise NotImplementedError  # Trio's interface requires this method, but no test calls it
 
 
 @pytest.mark.parametrize(
