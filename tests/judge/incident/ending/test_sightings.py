@@ -7,6 +7,7 @@ from math import inf
 import pytest
 
 from canary.events import UNKNOWN, Attached, Canary, Detached, End, Labels, Route
+from canary.judge.incident.ending.witnesses.route_results import RouteResults
 from canary.judge.incident.ending.witnesses.sightings import Sightings
 from canary.judge.record.history import TrialRecord
 from canary.judge.timeline import Timeline
@@ -20,6 +21,7 @@ class Rig:
     def __init__(self, fails: Callable[[str, str], bool]) -> None:
         self.sessions = Timeline([Canary(name, "eu", "s", "http://s", True) for name in "abc"], 10.0, 0.0)
         self.sightings, self.now = Sightings(self.sessions, ends_sessions=False), 0.0
+        self.routes = RouteResults(self.sessions)
         for name in "abc":
             self.sessions.observe(Attached(name, 0.0, UNKNOWN, UNKNOWN, ""))
         self.play(fails)
@@ -29,8 +31,12 @@ class Rig:
             self.now += 1
             for ends in product("abc", repeat=2):
                 trial = TrialRecord(None, Route(*ends), self.now, Labels("s", END, END), None)
-                self.sightings.note(trial, fails(*ends), clean_needed=2)
-            self.sightings.release_partners()
+                self.routes.note(trial, fails(*ends), clean_needed=2)
+                if fails(*ends):
+                    self.sightings.note_failure(trial)
+                else:
+                    self.sightings.note_success(trial, clean_needed=2)
+            self.sightings.narrow_witnesses(self.routes.working())
 
 
 def a_is_deaf(sender: str, receiver: str) -> bool:
@@ -46,14 +52,14 @@ def a_is_deaf(sender: str, receiver: str) -> bool:
     ],
 )
 def test_the_witnesses_of_a_failure(fails, witnesses, is_everywhere):
-    sightings = Rig(fails).sightings
-    assert (sightings.failing(), sightings.check_everywhere()) == (set(witnesses), is_everywhere)
+    rig = Rig(fails)
+    assert (rig.sightings.open_witnesses(), rig.routes.check_everywhere()) == (set(witnesses), is_everywhere)
 
 
 def test_a_witness_that_works_again_is_kept_for_a_while_and_may_end():
     rig = Rig(a_is_deaf)
     rig.play()
-    assert (rig.sightings.witnesses(100.0), rig.sightings.witnesses(200.0)) == ({"a"}, set())
+    assert (rig.sightings.recent_witnesses(100.0), rig.sightings.recent_witnesses(200.0)) == ({"a"}, set())
     rig.sessions.observe(Detached("a", rig.now, "closed"))
     assert rig.sightings.take_lost(-inf) == []
 

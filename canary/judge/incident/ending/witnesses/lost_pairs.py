@@ -27,7 +27,7 @@ class LostPairs:
     def add(self, lost: Sighting) -> None:
         if len(self._trail.lost) < NODES_MAX:
             self._trail.lost.add(lost.nodes)
-        self.last_at = max(self.last_at, lost.last_at)
+        self.last_at = max(self.last_at, lost.last_failure_at)
 
     def note_success(self, nodes: NodePair) -> None:
         self._clean_by_pair.update(self._tested_by(nodes))

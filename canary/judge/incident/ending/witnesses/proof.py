@@ -12,8 +12,8 @@ other, and keep each until it has *passed* its tests (`search.py`). The doubt en
 * the failure shows again on these nodes, so that there are new witnesses;
 * so many new sessions have worked that the faulty node must be gone.
 
-The state is kept in a `Trail`, from which the fleet reads which sessions to keep and which to replace. It
-survives a restart of the agent. These of its fields matter most:
+The state is kept in a `Trail`, from which the fleet reads which sessions to keep and which to replace
+(`session_choice.py`). It survives a restart of the agent. These of its fields matter most:
 
     failing          the pairs of nodes of the open witnesses
     lost             the lost pairs. The end is in doubt while there are any
@@ -21,7 +21,6 @@ survives a restart of the agent. These of its fields matter most:
     is_abandoned     only old sessions failed, and a restart of the agent has closed them. That is a doubt too
     spares_new_sessions
                      only the sessions from before the onset miss heartbeats
-    kept, due        the canaries whose sessions the fleet must keep, and must replace
 
 The *suspects* are the nodes that all lost pairs have in common, or else all nodes of these pairs.
 """
@@ -32,8 +31,10 @@ from canary.config import Heartbeats
 from canary.events import UNKNOWN, Aspect, CanaryName, Kind, Route, Unobserved
 from canary.events.fleet_memory import NodePair, Trail
 from canary.judge.incident.ending.witnesses.lost_pairs import LostPairs
+from canary.judge.incident.ending.witnesses.route_results import RouteResults
 from canary.judge.incident.ending.witnesses.search import SETTLE_S, WitnessSearch
-from canary.judge.incident.ending.witnesses.sightings import EVERYWHERE_MIN, Sightings
+from canary.judge.incident.ending.witnesses.session_choice import SessionChoice
+from canary.judge.incident.ending.witnesses.sightings import Sightings
 from canary.judge.incident.ending.witnesses.working_nodes import WorkingNodes
 from canary.judge.incident.symptom import Symptom
 from canary.judge.ledger.sessions import OLD_S
@@ -65,18 +66,20 @@ class Proof:
         self._timeline = timeline
         self._timing = timing
         self._is_balanced = trail.shard in timeline.balanced
+        self._routes = RouteResults(timeline)
+        self._sessions = SessionChoice(trail, self._routes, timeline)
         self._sightings = Sightings(timeline, ends_sessions=trail.kind is Kind.DETACHED)
         self._search = WitnessSearch(trail, timeline, timing.deadline_s, min_nodes)
         self._search_limit_s = min(max(SEARCH_PERIODS * timing.period_s, SEARCH_MIN_S), SEARCH_MAX_S)
         self._lost = LostPairs(trail)
         self._working = WorkingNodes(trail, symptom)
-        self._clean_at = -inf
+        self._last_success_at = -inf
         """When the last success was due."""
         self.unclear_until = -inf
         """Until then, successes show no pause, because new sessions have failed."""
         self._first_trial_at = inf
         self._advanced_at = inf
-        """When `advance` was called last. inf before the first call, which so adds no time of search."""
+        """When `advance` was called last. It begins as inf, so the first call adds nothing to `searched_s`."""
         self._update_needs()
         # A trail from an earlier run may have witnesses. Their sessions have ended with that run.
         trail.lost |= trail.failing
@@ -94,13 +97,15 @@ class Proof:
 
     def note(self, trial: TrialRecord, has_failed: bool) -> None:
         self._first_trial_at = min(self._first_trial_at, trial.due_at)
-        self._sightings.note(trial, has_failed, self._pair_needs)
+        self._routes.note(trial, has_failed, self._pair_needs)
         nodes = trial.labels.nodes
         if has_failed:
+            self._sightings.note_failure(trial)
             self._working.note_failure(nodes)
             self._lost.note_failure(nodes)
             return
-        self._clean_at = max(self._clean_at, trial.due_at)
+        self._sightings.note_success(trial, self._pair_needs)
+        self._last_success_at = max(self._last_success_at, trial.due_at)
         self._working.note_success(nodes, trial.due_at)
         if self.trail.lost and trial.due_at > self._lost.last_at:
             self._note_success_in_doubt(trial, nodes)
@@ -136,9 +141,9 @@ class Proof:
         margin_s = self._timing.period_s + self._timing.deadline_s
         is_during = (
             other.symptom.onset_at >= self.symptom.onset_at - margin_s
-            and other._sightings.last_at <= self._sightings.last_at + margin_s
+            and other._routes.last_failure_at <= self._routes.last_failure_at + margin_s
         )
-        return is_during and self._sightings.check_everywhere()
+        return is_during and self._routes.check_everywhere()
 
     def advance(self, now: float, may_hide: bool, is_failing: bool, may_move: bool) -> None:
         """Update the trail.
@@ -150,21 +155,21 @@ class Proof:
                 as the sessions that have failed.
         """
         self._take_in_results()
-        passed = self._search.count_passed(now, self._sightings.failing()) if may_move else set()
+        passed = self._search.count_passed(now, self._sightings.open_witnesses()) if may_move else set()
         if self._may_suspect_return(now):  # new sessions cannot reach it while it is away
             self._search.count_from_zero()
-        is_everywhere = self._sightings.check_everywhere()
+        is_everywhere = self._routes.check_everywhere()
         can_sessions_avoid_it = self._is_balanced and may_hide and not is_everywhere
         self._end_needless_doubt(is_failing, can_sessions_avoid_it)
         self._working.update(now)
-        self._direct_sessions(passed, is_everywhere, now)
+        self._choose_sessions(passed, is_everywhere, now)
         self._advanced_at = now
 
     def _take_in_results(self) -> None:
         """Update the witnesses and the lost pairs from the results since the last `advance`."""
         self._update_needs()
         self._note_losses()
-        self._sightings.release_partners()
+        self._sightings.narrow_witnesses(self._routes.working())
         self._note_sightings()
         self._lost.remove_working(self._pair_needs)
 
@@ -181,31 +186,20 @@ class Proof:
             trail.spares_new_sessions = False
             trail.is_abandoned = False
 
-    def _direct_sessions(self, passed: set[CanaryName], is_everywhere: bool, now: float) -> None:
-        """Set which sessions the fleet keeps and replaces. It always keeps the witnesses, with one exception.
-
-        A search replaces the sessions that have `passed`, except on the suspects, and keeps those that are
-        still being tested. The exception is a failure of all routes; see `_witness_to_replace`.
-        """
-        trail, sightings = self.trail, self._sightings
-        witnesses = sightings.witnesses(now)
-        kept = witnesses
-        to_replace = set[CanaryName]()
+    def _choose_sessions(self, passed: set[CanaryName], is_everywhere: bool, now: float) -> None:
+        witnesses = self._sightings.recent_witnesses(now)
+        is_confirmed = bool(self._sightings.confirmed())
+        has_worked_since_loss = self._last_success_at > self._lost.last_at
+        is_total_loss = is_everywhere and self.trail.kind is Kind.UNDELIVERED
         # The search pauses while the failure shows on new witnesses, and until a test has succeeded since the
         # witnesses were lost. That time does not count toward its limit.
-        is_confirmed = bool(sightings.confirmed())
-        has_worked_since_loss = self._clean_at > self._lost.last_at
-        do_all_balanced_routes_miss = is_everywhere and self._is_balanced and trail.kind is Kind.UNDELIVERED
         if self.is_searching and not is_confirmed and has_worked_since_loss:
-            trail.searched_s += max(now - self._advanced_at, 0.0)
-            kept = witnesses | sightings.tested_canaries()
-            to_replace = passed - self._canaries_on_suspects()
-        elif is_confirmed and do_all_balanced_routes_miss:
-            to_replace = self._witness_to_replace()
-        trail.kept = kept - to_replace
-        # The time identifies the session that must go, so that its successor is not replaced too.
-        trail.due = {canary: self._timeline.opened_at(canary) for canary in to_replace}
-        trail.searching = trail.kept - witnesses  # the fleet may still move these to a node without a canary
+            self.trail.searched_s += max(now - self._advanced_at, 0.0)
+            self._sessions.search(witnesses, passed, suspects=self._lost.common_nodes())
+        elif is_confirmed and is_total_loss and self._is_balanced:
+            self._sessions.try_new_session(witnesses, self.symptom.onset_at)
+        else:
+            self._sessions.keep_witnesses(witnesses)
 
     def _may_suspect_return(self, now: float) -> bool:
         """Return True if a suspected node without a session may be between two of its restarts."""
@@ -229,7 +223,7 @@ class Proof:
 
         One also counts as lost if its route has had no test for the time of a whole search, while others had.
         """
-        for sighting in self._sightings.take_lost(self._clean_at - self._search_limit_s):
+        for sighting in self._sightings.take_lost(untested_at=self._last_success_at - self._search_limit_s):
             self._lost.add(sighting)
             self._restart_search()
 
@@ -244,7 +238,7 @@ class Proof:
         trail.failing = {sighting.nodes for sighting in self._sightings.open.values()}
         nodes_of_new_witnesses = set[str]()
         for route, sighting in self._sightings.confirmed().items():
-            if sighting.last_at > self._lost.last_at:
+            if sighting.last_failure_at > self._lost.last_at:
                 nodes_of_new_witnesses.update(self._nodes_still_tested(route, sighting.nodes))
         if nodes_of_new_witnesses:
             # New witnesses on a suspect have found the same fault again, and take over its test. Elsewhere
@@ -274,26 +268,6 @@ class Proof:
         was_sent_elsewhere = self._timeline.node_of(route.sender) not in (sender_node, UNKNOWN)
         return (receiver_node,) if was_sent_elsewhere else nodes
 
-    def _canaries_on_suspects(self) -> set[CanaryName]:
-        """Return a sender and a receiver on each node that all lost pairs share. A search keeps them."""
-        suspects = self._lost.common_nodes() - {UNKNOWN}
-        chosen = set[CanaryName]()
-        for canaries in self._sightings.senders_and_receivers():
-            by_node = {self._timeline.node_of(canary): canary for canary in sorted(canaries)}
-            chosen.update(canary for node, canary in by_node.items() if node in suspects)
-        return chosen
-
-    def _witness_to_replace(self) -> set[CanaryName]:
-        """Return one receiver if all sessions are from before the onset, and else none.
-
-        Its next session shows whether new sessions fail too. The other receivers remain as witnesses.
-        """
-        _, receivers = self._sightings.senders_and_receivers()
-        are_all_old = all(self._timeline.opened_at(canary) < self.symptom.onset_at for canary in receivers)
-        if are_all_old and len(receivers) >= EVERYWHERE_MIN:
-            return {min(receivers)}
-        return set()
-
     # --- what `Witnesses` reads ---
 
     @property
@@ -308,7 +282,7 @@ class Proof:
         # The suspects may include the healthy partner of the faulty node, and a search leaves that without a
         # session for moments. So if the scope names some of the suspects, only these count.
         blamed = (suspected & self.named_nodes) or suspected
-        reached = {self._timeline.node_of(canary) for canary in self._sightings.tested_canaries()}
+        reached = {self._timeline.node_of(canary) for canary in self._routes.canaries()}
         return blamed - reached - {UNKNOWN}
 
     @property
@@ -327,8 +301,8 @@ class Proof:
 
         Other sessions may have, because probes test only a few at a time.
         """
-        sightings = self._sightings
-        return self._is_balanced and bool(sightings.open) and sightings.worked_at <= sightings.last_at
+        has_witness_worked = self._sightings.worked_at > self._routes.last_failure_at
+        return self._is_balanced and bool(self._sightings.open) and not has_witness_worked
 
     @property
     def awaits_turn(self) -> bool:
@@ -345,8 +319,8 @@ class Proof:
         That takes the time until each node has had a heartbeat, and then the deadline of that heartbeat.
         """
         since_at = max(at, self._first_trial_at)
-        gap_s = self._sightings.gap_periods(self.trail.shard) * self._timing.period_s
-        return self._clean_at > since_at + gap_s + self._timing.deadline_s
+        gap_s = self._routes.gap_periods(self.trail.shard) * self._timing.period_s
+        return self._last_success_at > since_at + gap_s + self._timing.deadline_s
 
     @property
     def doubt(self) -> Unobserved | None:

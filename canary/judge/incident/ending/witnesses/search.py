@@ -84,16 +84,16 @@ class WitnessSearch:
         self._trail.sessions.clear()
         self._passed_nodes.clear()
 
-    def note_success(self, trial: TrialRecord, needed: int, age_s: float) -> None:
+    def note_success(self, trial: TrialRecord, needed: int, min_age_s: float) -> None:
         """Count a success for the sessions of its sender and its receiver.
 
-        A session is proven by `needed` successes in each role. They count from the session's age `age_s` on,
+        A session is proven by `needed` successes in each role. They count once it is `min_age_s` old,
         which is 0 unless only old sessions have failed.
         """
         for role, canary in (("sender", trial.route.sender), ("receiver", trial.route.receiver)):
             opened_at = self._timeline.opened_at(canary)
             is_of_other_agent = opened_at == -inf
-            is_too_young = opened_at > trial.due_at - max(age_s, SETTLE_S)
+            is_too_young = opened_at > trial.due_at - max(min_age_s, SETTLE_S)
             if is_of_other_agent or is_too_young:
                 continue
             session = self._new.get(canary)

@@ -117,7 +117,7 @@ class Witnesses:
     def with_doubt(self, failure: FailureRecord) -> FailureRecord:
         """Return `failure` with `unobserved` and `unreached_nodes` set from its proofs.
 
-        It may get such nodes without a doubt. Those are only reported, and delay no end.
+        It may have `unreached_nodes` although no proof has a doubt. They are then only reported.
         """
         proofs = self._proofs.get(failure.id, [])
         doubted = [proof for proof in proofs if proof.doubt]
