@@ -87,10 +87,10 @@ BUGS = (
     ),
     Bug(
         "excused heartbeats count as proof that the failure is over",
-        "judge/incident/ending/symptom_end",
-        "                if message.missed or message.arrived:\n"
-        "                    self.recovery.bet(message.missed)\n",
-        "                self.recovery.bet(message.missed)\n",
+        "judge/incident/ending/undelivered_end",
+        "                if heartbeat.missed or heartbeat.arrived:\n"
+        "                    self.recovery.bet(heartbeat.missed)\n",
+        "                self.recovery.bet(heartbeat.missed)\n",
     ),
     Bug(
         "every archive lookup finds every heartbeat",
@@ -387,7 +387,7 @@ TESTS = {
         "tests/judge/detector/test_detector.py",
         SIMULATION,
     ),
-    "judge/incident/ending/symptom_end": (
+    "judge/incident/ending/undelivered_end": (
         "tests/judge/incident/test_symptom.py",
         "tests/judge/incident/test_incident.py",
         SIMULATION,

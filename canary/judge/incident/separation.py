@@ -32,7 +32,7 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.concurrent_symptoms import SymptomSet
 from canary.judge.incident.diagnosis import DiagnosedSymptom
-from canary.judge.incident.ending.symptom_end import OVERTAKEN_S
+from canary.judge.incident.ending.undelivered_end import OVERTAKEN_S
 from canary.judge.incident.error_texts import usual_reason
 from canary.judge.incident.escalation import is_total
 from canary.judge.incident.faults import Fault, find_faults, place_of
@@ -68,6 +68,13 @@ class _Repeats(NamedTuple):
 
     times: int = 0
     last_at: float = -inf
+
+
+class _RecentTrials(NamedTuple):
+    """The trials at the incident's own places, and those outside them."""
+
+    inside: list[TrialRecord]
+    elsewhere: list[TrialRecord]
 
 
 class Attribution:
@@ -158,11 +165,16 @@ class Attribution:
         return not self._carried_places.isdisjoint(fault.rule.conjunctions)
 
     def other_faults(
-        self, failure: FailureRecord, history: TrialHistory, now: float, proof: float, recovered_at: float
+        self,
+        failure: FailureRecord,
+        history: TrialHistory,
+        now: float,
+        evidence_min: float,
+        recovered_at: float,
     ) -> Iterator[Fault]:
         """Yield the faults in `history` that were counted in this incident, but certainly have another cause.
 
-        `proof` is the `Fault.evidence` that each needs. A fault that has ended before `recovered_at`, the
+        Each needs a `Fault.evidence` of `evidence_min`. A fault that has ended before `recovered_at`, the
         last recovery, is left out. Its late verdicts would stand out against the successes after the repair.
         """
         for kind, symptom in self._symptoms.by_alarm.items():
@@ -173,15 +185,23 @@ class Attribution:
             if self.cause is None or not symptom.has_news:  # its failures have not changed
                 continue
             found_before = self._unconfirmed.pop(kind, {})
-            for fault in self._faults_elsewhere(symptom, history, now):
+            recent = self._trials_to_search(symptom, history, now)
+            if recent is None:
+                continue
+            if self.cause.kind is symptom.alarm:
+                # Its error text may so far be that of the other fault. Take it from its own places.
+                self.cause = replace(self.cause, reason=usual_reason(symptom.alarm, recent.inside))
+            for fault in _faults_elsewhere(symptom, recent):
                 has_same_cause = self.has_cause_of(fault, failure)
                 if has_same_cause or self._is_part_of_wider_failure(fault, self.cause, recovered_at):
                     self._note_spread(self.cause, fault)
                     continue
-                is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
+                is_strong = fault.evidence >= evidence_min and fault.distinctness >= DISTINCT
                 is_current = fault.last_at >= recovered_at
                 has_paged_there = not symptom.shards.isdisjoint(fault.shards)
-                if is_strong and is_current and has_paged_there and self._confirm(fault, found_before):
+                if not (is_strong and is_current and has_paged_there):
+                    continue
+                if self._confirm(fault, found_before):
                     yield fault
 
     def _confirm(self, fault: Fault, found_before: Mapping[frozenset[str], _Repeats]) -> bool:
@@ -250,25 +270,27 @@ class Attribution:
         overlap_max_s = self._symptoms.period_s + OVERTAKEN_S
         return -overlap_max_s <= pause_s <= REPLACED_S
 
-    def _faults_elsewhere(self, symptom: Symptom, history: TrialHistory, now: float) -> list[Fault]:
-        """Return the faults outside the known places of this incident, from recent trials."""
+    def _trials_to_search(self, symptom: Symptom, history: TrialHistory, now: float) -> _RecentTrials | None:
+        """Return the recent trials of a symptom. None if it has no scope, or fails only at the own places."""
         if not symptom.scope.rules:
-            return []
-        kind = symptom.alarm
-        own_places = self.places(kind)
+            return None
+        own_places = self.places(symptom.alarm)
         recent = history.since(symptom.source, now - RECENT_S)
         if not _fails_outside(own_places, symptom, recent):  # the usual case, and quick to find
-            return []
+            return None
         foreign_labels = outside(own_places, {trial.labels for trial in recent})
         counted = [trial for trial in recent if symptom.counts.is_counted(trial)]
-        inside = [trial for trial in counted if trial.labels not in foreign_labels]
-        elsewhere = [trial for trial in counted if trial.labels in foreign_labels]
-        if self.cause and self.cause.kind is kind:
-            # The error text of the cause may so far be that of the other fault. Take it from its own places.
-            self.cause = replace(self.cause, reason=usual_reason(kind, inside))
-        own_rate = Rate.sum_of(cells_of(kind, inside).values())  # the failure rate at the incident's places
-        faults = find_faults(kind, elsewhere, symptom.counts.labels(), symptom.tolerated, own_rate)
-        return _without_whole_shards(faults, {trial.labels.shard for trial in inside})
+        return _RecentTrials(
+            inside=[trial for trial in counted if trial.labels not in foreign_labels],
+            elsewhere=[trial for trial in counted if trial.labels in foreign_labels],
+        )
+
+
+def _faults_elsewhere(symptom: Symptom, recent: _RecentTrials) -> list[Fault]:
+    kind = symptom.alarm
+    own_rate = Rate.sum_of(cells_of(kind, recent.inside).values())
+    faults = find_faults(kind, recent.elsewhere, symptom.counts.labels(), symptom.tolerated, own_rate)
+    return _without_whole_shards(faults, {trial.labels.shard for trial in recent.inside})
 
 
 def _fails_outside(places: Sequence[Conjunction], symptom: Symptom, trials: Sequence[TrialRecord]) -> bool:

@@ -24,7 +24,8 @@ from canary.events import ASPECTS, Alarm, Aspect, FailureRecord, HeartbeatId, In
 from canary.judge.incident.ending.course import Ending
 from canary.judge.incident.ending.deciding_trials import DecidingTrials
 from canary.judge.incident.ending.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
-from canary.judge.incident.ending.symptom_end import SymptomEnd, UndeliveredEnd, UnmeasuredEnd
+from canary.judge.incident.ending.symptom_end import SymptomEnd, UnmeasuredEnd
+from canary.judge.incident.ending.undelivered_end import UndeliveredEnd
 from canary.judge.incident.error_texts import usual_reason
 from canary.judge.incident.lookup_results import LookupResults
 from canary.judge.incident.symptom_summary import SymptomSummary

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import inf
 
 from canary.events import ASPECTS, Aspect, FailureRecord, Kind, Live
-from canary.judge.incident.ending.symptom_end import OVERTAKEN_S
+from canary.judge.incident.ending.undelivered_end import OVERTAKEN_S
 from canary.judge.incident.timing import TrialTiming
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.scope import conditions
@@ -113,10 +113,11 @@ class DoubtChecks:
             held_s = rule.outlast * self._timing.session_down_s + self._timing.period_s([shard])
             last_errors = {call.node: call.error for call in self._history.calls[shard, aspect]}
             is_untested = rule.kind in failure.kinds and any(last_errors.get(node) for node in blamed_nodes)
-            if is_untested or aspect in self._failed_calls.since(
-                shard, began_after=-inf, failed_after=now - held_s
-            ):
+            if is_untested or self._has_failed_call(shard, aspect, after_at=now - held_s):
                 yield rule.kind
+
+    def _has_failed_call(self, shard: str, aspect: Aspect, after_at: float) -> bool:
+        return aspect in self._failed_calls.since(shard, began_after=-inf, failed_after=after_at)
 
     def _failures_after(self, shard: str, at: float, now: float) -> set[Kind]:
         """Return the kinds of the recent failures after `at`, also of those that are not certain yet."""

@@ -5,7 +5,7 @@ A *trial* is the result of one test. It is *deciding* if it was made where the f
 failure. `Recovery.clean` is the number of successes since the last failure. What counts as one result depends
 on the alarm:
 
-    `UndeliveredEnd`   `undelivered`   a heartbeat, once it has a final result on all its deciding routes
+    `UndeliveredEnd`   `undelivered`   a heartbeat on all its deciding routes; see `undelivered_end.py`
     `UnmeasuredEnd`    `unmeasured`    a trial that could be judged succeeds, and a time without one fails
     `SymptomEnd`       all others      each deciding trial
 
@@ -20,26 +20,19 @@ Trials are dated by when they were due, and a time is -inf until it is known.
 """
 
 from collections import deque
-from dataclasses import dataclass, field
 from heapq import nlargest
 from itertools import pairwise
 from math import inf
 from operator import attrgetter
 
-from canary.events import ASPECTS, Aspect, HeartbeatId, Kind, Route
+from canary.events import ASPECTS, Aspect, Kind
 from canary.judge.incident.ending.course import Ending
 from canary.judge.incident.ending.deciding_trials import DecidingTrials
 from canary.judge.incident.ending.recovery import Recovery
 from canary.judge.incident.trial_counts import TrialCounts
 from canary.judge.ledger.calls import GAP_MAX_S
 from canary.judge.record.failed_calls import FailedCalls
-from canary.judge.record.history import ARRIVED, EXCUSED, EXPECTED, MISSED, OVERDUE, TrialRecord, source_of
-
-CUT_SHORT_S = 6.0
-"""An excused heartbeat that was due up to this long after the last failure extends the failure's duration.
-
-A rollback ends the sessions of a node before the deadline of its last heartbeats. These are then excused,
-although they were missing too. They count in no rate."""
+from canary.judge.record.history import TrialRecord, source_of
 
 GIVEN_UP_S = 6.0
 """The agent waits for a hanging trial for at most this long. This limits `Ending.given_up_at`: a failure that
@@ -47,9 +40,6 @@ becomes known later, as by a lookup, does not show that the chat failed in the t
 
 STALE_MAX = 50
 """Stale lookups that are kept. Those of one audit window are needed."""
-
-OVERTAKEN_S = 1.0
-"""A heartbeat may be missing if one that was due this much later has arrived."""
 
 GAPS_KEPT = 20
 """The usual pause between two failures is read from so many of the latest."""
@@ -106,8 +96,9 @@ class SymptomEnd:
         if self._source not in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ):
             return inf
         canaries = {route.receiver for route in self._deciding.routes}
-        later_s = 0.0 if is_recovering or self._source is Aspect.SESSION else GAP_MAX_S
-        until_at = self.last_failure_at() + later_s
+        until_at = self.last_failure_at()
+        if self._source is not Aspect.SESSION and not is_recovering:
+            until_at += GAP_MAX_S
         streaks = calls.overlapping(self._source, self._deciding.shards, onset_at, until_at)
         streaks = [streak for streak in streaks if streak.canary in canaries]
         for streak in streaks:
@@ -116,18 +107,27 @@ class SymptomEnd:
         return min((streak.first_at for streak in streaks), default=inf)
 
     def ending(self, rescoped_at: float, now: float) -> Ending:
-        """Return how near the failure is to its end. A trial due at `rescoped_at` last changed its scope."""
-        # A single late arrival also occurs in health. It is part of the failure only if it has restarted the
-        # recovery or changed the scope.
-        until_at = max(self.recovery.failed_at, rescoped_at) if self._alarm is Kind.LATE else inf
+        """Return how near the failure is to its end. Call it at each evaluation, to date `given_up_at`.
+
+        `rescoped_at` is when the trial was due that last changed the scope.
+        """
+        until_at = inf
+        if self._alarm is Kind.LATE:
+            # A single late arrival also occurs in health. It is part of the failure only if it has restarted
+            # the recovery or changed the scope.
+            until_at = max(self.recovery.failed_at, rescoped_at)
         stale_at = [trial.due_at for trial in self._stale_lookups if self._deciding.include(trial)]
         last_at = max(self.last_failure_at(until_at), self._extended_to_at, *stale_at)
         if last_at != self._ended_at:
             self._ended_at = last_at
             self._given_up_at = min(now, last_at + GIVEN_UP_S)
-        is_sampled = self._source is Aspect.LOOK
         return Ending(
-            last_at, self.recovery, self._is_awaited(), self._long_gap_s(), self._given_up_at, is_sampled
+            last_failure_at=last_at,
+            recovery=self.recovery,
+            is_awaited=self._is_awaited(),
+            gap_s=self._long_gap_s(),
+            given_up_at=self._given_up_at,
+            is_sampled=self._source is Aspect.LOOK,
         )
 
     def quiet_s(self, now: float, hold_s: float) -> float | None:
@@ -150,82 +150,6 @@ class SymptomEnd:
         latest_at = self._counts.failure_times()[-GAPS_KEPT:]
         gaps_s = [later - earlier for earlier, later in pairwise(latest_at)]
         return min(nlargest(2, gaps_s), default=0.0)
-
-
-@dataclass(slots=True, eq=False)
-class _AwaitedHeartbeat:
-    """Collects the results of one heartbeat on its deciding routes, so that it counts once."""
-
-    due_at: float
-    open: set[Route] = field(default_factory=set)
-    """The routes without a result yet."""
-    arrived: bool = False
-    missed: bool = False
-    is_shared: bool = False
-    """True if one of these routes is at the place of another incident."""
-
-    def settle(self, record: TrialRecord, is_deciding: bool) -> None:
-        if record.route not in self.open:
-            return
-        self.open.remove(record.route)
-        if is_deciding and record.live is ARRIVED:
-            self.arrived = True
-        elif is_deciding and record.live is MISSED:
-            self.missed = True
-
-
-class UndeliveredEnd(SymptomEnd):
-    """The end of the alarm `undelivered`.
-
-    The quiet time restarts as soon as a delivery is overdue. The heartbeat counts as one trial later, when
-    all its deciding routes have a final result.
-    """
-
-    def __init__(self, recovery: Recovery, counts: TrialCounts, deciding: DecidingTrials) -> None:
-        super().__init__(Kind.UNDELIVERED, recovery, counts, deciding)
-        self._under_way: dict[HeartbeatId, _AwaitedHeartbeat] = {}
-        """The heartbeats that are under way on deciding routes."""
-        self._arrived_at = -inf
-        """When the last heartbeat that has arrived on a deciding route was due."""
-
-    def note(self, trial: TrialRecord, had_failed: bool | None, failed: bool | None) -> None:
-        assert trial.heartbeat is not None
-        is_deciding = self._deciding.include(trial)
-        if is_deciding and trial.live in (OVERDUE, MISSED):
-            # The quiet time begins when the last missing heartbeat was due: all later ones arrived, or may
-            # still arrive.
-            self.recovery.fail(trial.due_at)
-        elif is_deciding and trial.live is ARRIVED:
-            self._arrived_at = max(self._arrived_at, trial.due_at)
-        elif is_deciding and trial.live is EXCUSED:
-            self._note_excused(trial.due_at)
-        message = self._under_way.get(trial.heartbeat)
-        if is_deciding and trial.live is EXPECTED:
-            if message is None:
-                message = self._under_way[trial.heartbeat] = _AwaitedHeartbeat(trial.due_at)
-            message.open.add(trial.route)
-            message.is_shared |= self._counts.is_shared(trial)
-        elif message and trial.over:  # this delivery has arrived, was missed or is excused
-            message.settle(trial, is_deciding)
-            if not message.open:  # several receivers that miss the same heartbeat count once
-                del self._under_way[trial.heartbeat]
-                if message.missed or message.arrived:
-                    self.recovery.bet(message.missed)
-
-    def _note_excused(self, due_at: float) -> None:
-        """Extend the duration to an excused delivery, if it was due soon after the last failure."""
-        if due_at > self.recovery.failed_at + CUT_SHORT_S:
-            return
-        last_at = self.last_failure_at()
-        has_arrived_since = self._arrived_at >= last_at
-        if not has_arrived_since and due_at <= last_at + CUT_SHORT_S:
-            self._extended_to_at = max(self._extended_to_at, due_at)
-
-    def _is_awaited(self) -> bool:
-        # A heartbeat is probably missing if a later one has arrived already. One that another incident may
-        # have delayed is left out.
-        own = (message for message in self._under_way.values() if not message.is_shared)
-        return any(message.due_at < self._arrived_at - OVERTAKEN_S for message in own)
 
 
 class UnmeasuredEnd(SymptomEnd):
