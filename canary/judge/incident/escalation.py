@@ -13,11 +13,12 @@ The decision needs the single trials, which only the judge has. So the judge cou
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
+from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import FailureRecord, Kind, Rule, severity_of
+from canary.events import FailureRecord, Kind, Rate, Rule, severity_of
 from canary.judge.record.rates import NEARLY_ALL
 
 FIRST_PAGE_S = 30.0
@@ -31,7 +32,6 @@ a page at 5 %, that is from 35 % on. After one at 10 %, it is from 50 % on."""
 FAR_MORE_S = 20.0
 """They must fail for this long. A failure with another cause becomes an incident in this time, with a page of
 its own."""
-
 
 TOTAL_MIN = 9
 """If fewer deliveries than this are measured, they show a total failure only after `FAR_MORE_S`."""
@@ -72,12 +72,36 @@ ESCALATIONS: dict[str, Callable[[Harm, Harm], bool]] = {
         lambda paged, harm: harm.share >= max(FAR_MORE_FACTOR * paged.share, paged.share + FAR_MORE_SHARE)
     ),
 }
-"""Each reason to page again, with its test. That gets the harm that the last page covers, and the present."""
+"""Each reason to page again, with its test. `paged` is what the last page covers, and `harm` the present."""
 
 
 def is_escalation(paged: Harm, harm: Harm) -> bool:
     """Return True if `harm` far exceeds that of the last page."""
     return any(applies(paged, harm) for applies in ESCALATIONS.values())
+
+
+class _Sample(NamedTuple):
+    at: float
+    share: float
+
+
+class _RecentShares:
+    """The shares of failed deliveries, as far back as `FAR_MORE_S` needs."""
+
+    def __init__(self) -> None:
+        self._samples = deque[_Sample]()
+
+    def add(self, share: float, now: float) -> None:
+        samples = self._samples
+        samples.append(_Sample(now, share))
+        while len(samples) > 1 and now >= samples[1].at + FAR_MORE_S:
+            samples.popleft()
+
+    def lasting(self, now: float) -> float:
+        """Return the lowest share of the last `FAR_MORE_S`, or 0 until so much time is recorded."""
+        if now < self._samples[0].at + FAR_MORE_S:
+            return 0.0
+        return min(sample.share for sample in self._samples)
 
 
 class _CoveringPage:
@@ -90,8 +114,7 @@ class _CoveringPage:
         """True once `cover_share` was called. A page can come before its share is known."""
         self.is_carried = False
         """True if an earlier run has measured its share."""
-        self._shares: deque[tuple[float, float]] = deque()
-        """The times and shares since the page, as far back as `FAR_MORE_S` needs."""
+        self.shares_since = _RecentShares()
 
     def cover_share(self, share: float) -> None:
         self.covered = replace(self.covered, share=share, is_total=share >= NEARLY_ALL)
@@ -102,17 +125,6 @@ class _CoveringPage:
 
     def cover_severity(self, severity: int) -> None:
         self.covered = replace(self.covered, severity=max(self.covered.severity, severity))
-
-    def lasting_share(self, share: float, now: float) -> float:
-        """Record a share, and return the lowest of the last `FAR_MORE_S`. 0 until so much is recorded."""
-        shares = self._shares
-        shares.append((now, share))
-        while len(shares) > 1 and now >= shares[1][0] + FAR_MORE_S:
-            shares.popleft()
-        oldest_at, _ = shares[0]
-        if now < oldest_at + FAR_MORE_S:
-            return 0.0
-        return min(recorded for _, recorded in shares)
 
 
 class HarmMeter:
@@ -135,7 +147,7 @@ class HarmMeter:
         self._share: float | None = None
         """The share that fails at this evaluation, if it is known."""
         self._page = _CoveringPage(paged_at, self._present)
-        if failure.worst.total > 0:
+        if failure.worst.total > 0:  # an earlier run has measured it
             self._page.is_carried = True
             self._page.cover_share(failure.worst.share)
 
@@ -181,16 +193,22 @@ class HarmMeter:
             # The first share after a page belongs to it. If it comes late, no delivery failed at the page.
             follows_page = now <= self._page.at + FIRST_PAGE_S
             self._page.cover_share(share if follows_page else 0.0)
-        if not is_own:
-            return
-        lasting_share = self._page.lasting_share(share, now)
-        if not self._page.is_carried and not self._has_delivered(self._delivered_at):
+        if is_own:
+            self._note_own_share(failure.current, now)
+
+    def _note_own_share(self, current: Rate, now: float) -> None:
+        """Count the share as present harm, unless the failure was total at the last page already."""
+        share = current.share
+        self._page.shares_since.add(share, now)
+        all_shards = self._delivered_at.keys()
+        if not self._page.is_carried and not self._has_delivered(all_shards):
             # Nothing has arrived since the last page, so the failure was total then already. The share grows
             # only because its measurement lags.
             self._page.cover_share(max(share, self._page.covered.share))
             return
+        lasting_share = self._page.shares_since.lasting(now)
         # A few deliveries may all fail by chance, for example if they are all large; see `TOTAL_MIN`.
-        trusted_share = share if failure.current.total >= TOTAL_MIN else lasting_share
+        trusted_share = share if current.total >= TOTAL_MIN else lasting_share
         self._present = replace(self._present, share=lasting_share, is_total=trusted_share >= NEARLY_ALL)
 
     def take_escalation(self, now: float) -> bool:

@@ -104,14 +104,16 @@ class AlertHold:
             self._ended.append(changed)
             self._check_at = changed.at
 
-    def _reason(self, incident: Incident, before: Incident | None, now: float) -> str:
-        """Return why the alert about an open incident waits, or an empty text.
+    def _decide_hold(self, incident: Incident, before: Incident | None, now: float) -> str:
+        """Return why the alert about an open incident waits, or an empty text, and schedule the next check.
 
-        `before` is the incident as `mark` last returned it. This also schedules the next check, if the alert
-        waits for a window that has ended.
+        `before` is the incident as `mark` last returned it.
         """
         self._end_carried_windows(now)
-        windows = self._windows_for(incident, now)
+        windows = CurrentMaintenance(self._windows)
+        for window, settled_at in self._settling_windows(incident, now):
+            windows[window.id] = window
+            self._check_at = min(self._check_at, settled_at)
         if before and before.alerted_wall is None and incident.has_stopped:
             return before.maintenance  # it has stopped while its alert was held, so people need none
         return windows.reason(incident.shards)
@@ -123,21 +125,15 @@ class AlertHold:
             window = MaintenanceWindow(held.id, 0.0, 0.0, held.shards, held.maintenance)
             self._ended.append(MaintenanceChanged(window, over=True, at=now))
 
-    def _windows_for(self, incident: Incident, now: float) -> CurrentMaintenance:
-        """Return the windows in effect, and those that have just ended if nothing has failed since.
-
-        `_check_at` is moved up to the time at which the first of the ended ones no longer counts.
-        """
-        windows = CurrentMaintenance(self._windows)
+    def _settling_windows(self, incident: Incident, now: float) -> Iterator[tuple[MaintenanceWindow, float]]:
+        """Yield each window that has just ended with no failure since, and until when it still counts."""
         # A record of an earlier version lacks this time, and counts as still failing.
         failed_at = (incident.last_failure_wall or inf) - self._wall_offset_s
         settle_s = SETTLE_TEXT_S if incident.function == TEXT else SETTLE_FUNCTION_S
         for end in self._ended:
             settled_at = end.at + settle_s
             if failed_at <= end.at + RECONNECT_S and now < settled_at:
-                windows[end.window.id] = end.window
-                self._check_at = min(self._check_at, settled_at)
-        return windows
+                yield end.window, settled_at
 
     def mark(self, changed: IncidentChanged) -> IncidentChanged:
         """Return `changed` with the fields `maintenance` and `paged_wall` of its incident set.
@@ -152,7 +148,7 @@ class AlertHold:
             # People who were alerted learn of the end, also during maintenance. All others learn nothing.
             reason = before.maintenance if paged_wall is None else ""
         else:
-            reason = self._reason(incident, before, changed.at)
+            reason = self._decide_hold(incident, before, changed.at)
         if paged_wall is None and not reason:
             paged_wall = changed.at + self._wall_offset_s
         incident = replace(incident, maintenance=reason, paged_wall=paged_wall)
@@ -166,7 +162,7 @@ class AlertHold:
             return []
         self._check_at = inf
         held = [incident for incident in self._open.values() if incident.maintenance]
-        due = [incident for incident in held if not self._reason(incident, incident, now)]
+        due = [incident for incident in held if not self._decide_hold(incident, incident, now)]
         return [self.mark(IncidentChanged(incident, Change.UPDATED, ENDED, now)) for incident in due]
 
     def next_deadline(self) -> float | None:
