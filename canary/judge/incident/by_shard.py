@@ -82,6 +82,7 @@ class ShardDiagnoses:
     def _on_bug(self, shard: str, part: str, error: Exception) -> None:
         """Report the bug, and discard the records of the shard. Its readers then get the whole failure."""
         self._owner.on_bug(part, error)
+        # In place, because this may run inside `self._changed += guard.call(...)`.
         self._changed[:] = [changed for changed in self._changed if shard not in changed.failure.shards]
         for name in self._homes.discard_shard(shard):
             self._owner.memory.trails.pop(name, None)
@@ -94,6 +95,7 @@ class ShardDiagnoses:
                 self._changed += guard.call(Incidents.observe, event) or ()
 
     def _shard_in(self, event: Fact | Finding | Batch) -> str:
+        """Return the shard of an event, or "" if no diagnosis needs it."""
         match event:
             case Outcome(labels=labels) | Trial(labels=labels) | Settled(labels=labels):
                 return labels.shard
@@ -112,16 +114,20 @@ class ShardDiagnoses:
             self._changed += guard.call(Incidents.recount, now, self._owner.is_ending) or ()
 
     def added_to(self, reports: Sequence[Report], now: float) -> list[Report]:
-        """Return `reports` with their records, and a report of each other failure with a changed record."""
+        """Store the changed records in their homes, and return `reports` with their records.
+
+        Each other failure with a changed record gets a report too.
+        """
         if not self.guards:
             return [(replace(failure, by_shard=()), news) for failure, news in reports]
         if not (reports or self._changed):
             return []
         self._homes.failures |= {failure.id: failure for failure, _ in reports}
-        news_of = self._take_changes(now + self._owner.wall_offset_s)
-        self._homes.update_copies(now + self._owner.wall_offset_s)
+        wall = now + self._owner.wall_offset_s
+        news_of = self._store_changes(wall)
+        self._homes.update_copies(wall)
         reported = {failure.id for failure, _ in reports}
-        further = [(self._homes.failures[name], "") for name in news_of if name not in reported]
+        further = [(self._homes.failures[home], "") for home in news_of if home not in reported]
         completed = []
         for failure, news in (*reports, *further):
             records = self._homes.records_in(failure.id)
@@ -129,32 +135,39 @@ class ShardDiagnoses:
             completed.append((replace(failure, by_shard=records), news or news_of.get(failure.id, "")))
         return completed
 
-    def _take_changes(self, wall: float) -> dict[IncidentId, str]:
-        """Choose a home for each open or changed record, and store it there. A record without a home ends.
-
-        Return the news of each failure whose records have changed.
-        """
-        news_of: dict[IncidentId, str] = {}
-        homes = {record.id: home for home, record in self._homes.open_records()}
-        latest = {record.id: record for _, record in self._homes.open_records()}
-        latest |= {changed.failure.id: changed.failure for changed in self._changed}
+    def _store_changes(self, wall: float) -> dict[IncidentId, str]:
+        """Place each open or changed record. Return the news of each failure whose records have changed."""
+        old_homes = {record.id: home for home, record in self._homes.open_records()}
+        records = {record.id: record for _, record in self._homes.open_records()}
+        records |= {changed.failure.id: changed.failure for changed in self._changed}
         reasons = {changed.failure.id: changed.reason for changed in self._changed}
         self._changed.clear()
-        for name, record in latest.items():
-            old_home = homes.get(name)
-            home = self._homes.choose_home(record, old_home)
-            has_moved = home != old_home
-            if home is None or record.resolved_wall is not None:
-                self._drop(record, wall - self._owner.wall_offset_s)
-            if old_home is not None and has_moved:  # the alert under its old home must end
-                self._homes.store(old_home, as_resolved(record, wall))
-                news_of[old_home] = RECOUNTED
-            if home is not None and (name in reasons or has_moved):
-                self._homes.store(home, record)
-                news_of[home] = f"on {record.shards[0]}: {reasons.get(name, RECOUNTED)}"
+        news_of: dict[IncidentId, str] = {}
+        for record in records.values():
+            news_of |= self._place(record, old_homes.get(record.id), reasons.get(record.id), wall)
         return news_of
 
-    def _drop(self, record: FailureRecord, now: float) -> None:
+    def _place(
+        self, record: FailureRecord, old_home: IncidentId | None, reason: str | None, wall: float
+    ) -> dict[IncidentId, str]:
+        """Choose a home for a record, and store it there. Return the news for its old and its new home.
+
+        `reason` is None if the record has not changed. A record without a home ends.
+        """
+        news_of: dict[IncidentId, str] = {}
+        home = self._homes.choose_home(record, old_home)
+        has_moved = home != old_home
+        if home is None or record.resolved_wall is not None:
+            self._stop_diagnosing(record, wall - self._owner.wall_offset_s)
+        if old_home is not None and has_moved:  # the alert under its old home must end
+            self._homes.store(old_home, as_resolved(record, wall))
+            news_of[old_home] = RECOUNTED
+        if home is not None and (reason is not None or has_moved):
+            self._homes.store(home, record)
+            news_of[home] = f"on {record.shards[0]}: {RECOUNTED if reason is None else reason}"
+        return news_of
+
+    def _stop_diagnosing(self, record: FailureRecord, now: float) -> None:
         self.guards[record.shards[0]].call(Incidents.drop, record.id, now)
         self._owner.memory.trails.pop(record.id, None)
 
@@ -162,7 +175,7 @@ class ShardDiagnoses:
         """Stop following a failure and its records."""
         for record in self._homes.remove(failure):
             if record.resolved_wall is None:
-                self._drop(record, now)
+                self._stop_diagnosing(record, now)
 
     def healed(self) -> set[str]:
         """Return the shards whose records have all ended, although their failure goes on elsewhere.

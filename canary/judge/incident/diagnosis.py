@@ -42,11 +42,12 @@ of -inf means "never".
 
 from collections.abc import Collection, Sequence
 from math import inf
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from canary.config import Detection
-from canary.events import ASPECTS, FailureRecord, Kind, Scope
+from canary.events import ASPECTS, FailureRecord, HeartbeatId, Kind, Scope
 from canary.judge.incident.error_texts import usual_reason
 from canary.judge.incident.healed import healed_failures
 from canary.judge.incident.lookup_results import LookupResults
@@ -73,6 +74,13 @@ ERROR_S = 5.0
 """The present error is the most frequent one of this time before the last failure."""
 
 
+class _SavedScope(NamedTuple):
+    """What `past.scope` was when `diagnose` first got this `begin_at`, and so before a relapse changed it."""
+
+    begin_at: float
+    scope: Scope
+
+
 class DiagnosedSymptom(Symptom):
     """A symptom with a summary of its `present` and one of its `past`. Call `diagnose` after `evaluate`."""
 
@@ -97,12 +105,9 @@ class DiagnosedSymptom(Symptom):
         """Remembers which places are shown."""
         self._diagnosed_rules = rule_set(self.scope)
         """The rules of `scope` when the scopes of present and past were last computed."""
-        self._relapse_after_at = -inf
-        """The last `begin_at` after which a trial has failed. `_shown` has only evidence from since then."""
-        self._latest_begin_at = -inf
-        """The highest `begin_at` so far, whether or not a trial has failed since."""
-        self._scope_before_begin = self.scope
-        """What `past.scope` was when that `begin_at` was first passed."""
+        self._shown_since_at = -inf
+        """`_shown` has only evidence from since then. It is the `begin_at` of the last relapse."""
+        self._before_relapse = _SavedScope(-inf, self.scope)
         self._failed_now: list[TrialRecord] = []
         """The failed trials of the present."""
 
@@ -117,17 +122,15 @@ class DiagnosedSymptom(Symptom):
         `begin_at` is the earliest begin of the present: when the incident last recovered, or when its shard
         fell silent. A failure after it is a *relapse*.
         """
-        if begin_at > self._latest_begin_at:
-            self._latest_begin_at = begin_at
-            self._scope_before_begin = self.past.scope
+        if begin_at > self._before_relapse.begin_at:
+            self._before_relapse = _SavedScope(begin_at, self.past.scope)
         past_scope, present_scope = self.past.scope, self.present.scope
         is_outdated = self.has_news or self._diagnosed_rules != rule_set(self.scope)
-        # Without a new failure or new rules, the scopes stay as they are.
-        window = present_window(self, history, begin_at) if is_outdated else []
-        if window:
-            past_scope, present_scope = self._locate(history, window, begin_at)
+        if is_outdated and (window := present_window(self, history, begin_at)):
+            self._forget_places_at_relapse(history, begin_at, last_at=window[-1].due_at)
+            past_scope, present_scope = self._locate(history, window)
         if self._was_relapse_taken_over(begin_at):
-            past_scope = self._scope_before_begin
+            past_scope = self._before_relapse.scope
         self.past = self._summary_of_past(past_scope)
         self.present = self._summary_of_present(present_scope, lookups)
 
@@ -136,18 +139,19 @@ class DiagnosedSymptom(Symptom):
 
         Such failures may have changed the scope of the past, which must then be restored.
         """
-        may_restore = bool(self.counts.exclusions and self._scope_before_begin.rules)
+        may_restore = bool(self.counts.exclusions and self._before_relapse.scope.rules)
         return may_restore and self.end.last_failure_at() < begin_at
 
-    def _locate(
-        self, history: TrialHistory, window: list[TrialRecord], begin_at: float
-    ) -> tuple[Scope, Scope]:
+    def _forget_places_at_relapse(self, history: TrialHistory, begin_at: float, last_at: float) -> None:
+        """At a new relapse, require that each place is shown again, because it may be anywhere."""
+        is_new_relapse = self._shown_since_at < begin_at <= last_at
+        if is_new_relapse:
+            self._shown_since_at = begin_at
+            self._shown.forget(present_window(self, history, begin_at=-inf))
+
+    def _locate(self, history: TrialHistory, window: list[TrialRecord]) -> tuple[Scope, Scope]:
         """Update `located`, `latest` and `preceding`. Return the scopes of the past and of the present."""
         self._diagnosed_rules = rule_set(self.scope)
-        is_new_relapse = self._relapse_after_at < begin_at <= window[-1].due_at
-        if is_new_relapse:  # it may be anywhere, so places must be shown again
-            self._relapse_after_at = begin_at
-            self._shown.forget(present_window(self, history, -inf))
         cells = cells_until_last_failure(self, history)
         # Two steps remove what may be chance: first the properties that are not shown, then the places.
         located = self._shown.with_shown_properties(self.scope, cells, window)
@@ -160,12 +164,13 @@ class DiagnosedSymptom(Symptom):
 
     def _locate_present(self, shown: Scope, window: Sequence[TrialRecord]) -> Scope:
         """Return the scope of the present, and add the routes that fail in it to `affected`."""
-        self.latest, changed_at, switched_at = since_last_changes(self, window)
-        self.switched_at = max(self.switched_at, switched_at)
+        steady = since_last_changes(self, window)
+        self.latest = steady.trials
+        self.switched_at = max(self.switched_at, steady.switched_at)
         healed = {failure for rule in shown.rules for failure in healed_failures(self.alarm, rule, window)}
         trials = [trial for trial in self.latest if (trial.route, trial.due_at) not in healed]
         self._failed_now = [trial for trial in trials if trial.shows(self.alarm)]
-        scope = scope_of_present(self, self._shown, shown, trials, changed_at)
+        scope = scope_of_present(self, self._shown, shown, trials, steady.changed_at)
         if healed:  # a rule without a condition would mean "everywhere", but some nodes work again
             scope = scope.only(lambda rule: rule.conjunctions[0])
         scope = self._or_evident_nodes(scope, cells_of(self.alarm, trials))
@@ -202,14 +207,25 @@ class DiagnosedSymptom(Symptom):
         if self.alarm is Kind.STALE and self._failed_now:
             present = replace(present, kind=lookups.name_stale(self._failed_now))
         elif self.alarm is Kind.UNDELIVERED and self._has_own_lookups(len(missing), last_at, has_moved):
-            # `default` applies while no lookup is answered. A failure that has moved inherits no kind.
-            default = SymptomSummary(self.alarm if has_moved else self.kind)
-            found = lookups.describe(missing, default, self.affected)
-            differs_in_store = bool(found.stored.missed) != bool(present.stored.missed)
-            if found.kind is not present.kind or differs_in_store:
-                present = replace(found, scope=scope)
+            present = self._renamed_by_lookups(present, missing, lookups, has_moved)
         if missing and (has_moved or not present.examples):
             present = replace(present, examples=tuple(missing)[:EXAMPLES_MAX])
+        return present
+
+    def _renamed_by_lookups(
+        self,
+        present: SymptomSummary,
+        missing: Collection[HeartbeatId],
+        lookups: LookupResults,
+        has_moved: bool,
+    ) -> SymptomSummary:
+        """Return what the lookups of `missing` show, or `present` if that agrees with them."""
+        # This kind applies while no lookup is answered. A failure that has moved inherits none.
+        default_kind = self.alarm if has_moved else self.kind
+        found = lookups.describe(missing, SymptomSummary(default_kind), self.affected)
+        differs_in_store = bool(found.stored.missed) != bool(present.stored.missed)
+        if found.kind is not present.kind or differs_in_store:
+            return replace(found, scope=present.scope)
         return present
 
     def _has_own_lookups(self, missing_now: int, last_at: float, has_moved: bool) -> bool:
@@ -218,6 +234,6 @@ class DiagnosedSymptom(Symptom):
         `last_at` is when its last failure was due. `has_moved` is True if its scope is not that of the past.
         """
         if missing_now >= len(self.counts.missing):
-            return False  # the past has no further ones
+            return False  # all missing heartbeats are of the present, so `past` has the same lookups
         has_had_time = any(trial.due_at <= last_at - LOOKED_UP_S for trial in self._failed_now)
         return has_had_time or has_moved
