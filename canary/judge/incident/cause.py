@@ -203,15 +203,16 @@ def _is_outage_around(outage: Fault, fault: Fault) -> bool:
 def is_within_outages(fault: Fault, known: Iterable[Fault]) -> bool:
     """Return True if each failed trial of `fault` has an end that one of the `known` outages affects."""
     places = [outage.place for outage in known if outage.kind in OUTAGES]
-    # A trial with an unknown node may have been at the outage, so it does not count as elsewhere.
-    nodes = {UNKNOWN}.union(*(place.nodes for place in places))
-    # The result is decided by canaries, in the last line. But behind a load balancer, a canary may have moved
-    # from the outage to another node, and failed there. The nodes of the failed trials reveal that, provided
-    # that all nodes of the outages have names.
-    has_failed_elsewhere = any(nodes.isdisjoint(path) for path in fault.paths)
-    if has_failed_elsewhere and not any(place.has_unnamed for place in places):
-        return False
-    return _is_at(fault, {canary for place in places for canary in place.canaries})
+    # Behind a load balancer, a canary may have moved from the outage to another node, and failed there. The
+    # nodes of the failed trials reveal that, provided that all nodes of the outages have names.
+    if not any(place.has_unnamed for place in places):
+        # A trial with an unknown node may have been at the outage, so it does not count as elsewhere.
+        nodes = {UNKNOWN}.union(*(place.nodes for place in places))
+        has_failed_elsewhere = any(nodes.isdisjoint(path) for path in fault.paths)
+        if has_failed_elsewhere:
+            return False
+    affected_canaries = {canary for place in places for canary in place.canaries}
+    return _is_at(fault, affected_canaries)
 
 
 def _is_at(fault: Fault, canaries: Set[str]) -> bool:

@@ -25,9 +25,10 @@ def healed_failures(alarm: Kind, rule: Rule, trials: Sequence[TrialRecord]) -> I
     Successes count with any build, so that a rollback heals a node. Whole nodes are judged, because a
     single route has too few trials to show the end of a partial loss.
     """
-    any_build = tuple((name, value) for name, value in rule.conjunctions[0] if not name.endswith(".build"))
+    place = rule.conjunctions[0]
+    place_without_build = tuple((name, value) for name, value in place if not name.endswith(".build"))
     all_labels = {trial.labels for trial in trials}
-    tested_labels = {labels for labels in all_labels if matches(any_build, labels)}
+    tested_labels = {labels for labels in all_labels if matches(place_without_build, labels)}
     covered_labels = {labels for labels in tested_labels if covers(rule, labels)}
     tested = [trial for trial in trials if trial.labels in tested_labels]
     inside = [trial for trial in tested if trial.labels in covered_labels]
@@ -58,7 +59,7 @@ def _healed_nodes(
     """
     # A test is a pair of node and due time, so that a heartbeat counts once at each node.
     failures = {(node_of(trial), trial.due_at) for trial in failed}
-    last_failure_at = dict(sorted(failures))
+    last_failure_at = dict(sorted(failures))  # by node; of its times, the latest one stays
     earliest_at = min(last_failure_at.values())
     later_tests = {(node_of(trial), trial.due_at) for trial in tested if trial.due_at > earliest_at}
     successes = Counter(node for node, due_at in later_tests if due_at > last_failure_at.get(node, inf))

@@ -218,9 +218,9 @@ class Incidents:
     def _is_ignored_success(self, trial: Trial) -> bool:
         """Return True for an outsider's successful attempt to connect, unless its own attempts have failed.
 
-        An outsider is a canary that is a member of no channel. It opens none, so it may connect where no user
-        can. If its successes counted, a failure of the whole shard would look like separate failures of each
-        member.
+        An outsider is a canary that is a member of no channel. It opens no channel, so it may connect where
+        no user can. If its successes counted, a failure of the whole shard would look like separate failures
+        of each member.
         """
         canary = self.timeline.canaries.get(trial.route.receiver)
         if trial.aspect is not Aspect.CONNECT or trial.failed or canary is None or canary.member:

@@ -169,9 +169,9 @@ class OpenIncident:
         reported = self.reported
         if wall - reported.counted_wall < recount_s(self.failure, wall, is_retested):
             return False
-        return (
-            replace(self.failure, counted_wall=reported.counted_wall, measured=reported.measured) != reported
-        )
+        # A change of these two fields alone needs no event.
+        comparable = replace(self.failure, counted_wall=reported.counted_wall, measured=reported.measured)
+        return comparable != reported
 
     # --- alarms and trials
 
@@ -261,7 +261,7 @@ class OpenIncident:
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         doublings = 0 if gone_builds else self.doublings
         self._hold_s = self._detection.resolve_hold_s * 2.0**doublings
-        are_nodes_back = self._outages.have_ended(now - NODES_BACK_S, self._tested_at)
+        are_nodes_back = self._outages.have_ended(now - NODES_BACK_S, self._last_period_at)
         is_unseen = doubts.is_unseen or are_nodes_back
         endings = list(self._symptoms.endings.values())
         self.failure = self._course.follow(
@@ -275,11 +275,11 @@ class OpenIncident:
         """
         if Kind.DETACHED not in self._symptoms.endings:
             return
-        if self._outages.note(outages, down_since_at, now, self._tested_at):
+        if self._outages.note(outages, down_since_at, now, self._last_period_at):
             self.symptoms[Kind.DETACHED].include_nodes(down_nodes(outages))
 
     @property
-    def _tested_at(self) -> float:
+    def _last_period_at(self) -> float:
         """The start of the period in which the last failure was due."""
         return self._symptoms.newest_at - self._symptoms.period_s
 

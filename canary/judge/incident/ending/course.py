@@ -113,16 +113,16 @@ class Course:
     def __init__(self, wall_offset_s: float, carried: FailureRecord | None, schedule: TrialSchedule) -> None:
         self.schedule = schedule
         self._wall_offset_s = wall_offset_s
-        self._earlier_wall = -inf
+        self._carried_failure_wall = -inf
         """The last failure of an earlier run."""
         if carried:
-            self._earlier_wall = carried.last_failure_wall or carried.counted_wall
+            self._carried_failure_wall = carried.last_failure_wall or carried.counted_wall
         self._failure_known_at: float | None = None
         """When the last failure became known, which is up to `audit_window` after it was due. None until the
         first call of `follow`."""
         self.recovered_at = -inf
         """The begin of the clean time on which the last recovery was based. -inf if there was none."""
-        self._pauses_s: list[float] = []
+        self._longest_pauses_s: list[float] = []
         """The two longest times without a failure that ended in a relapse, the shorter one first."""
         self._gone_since: dict[str, float] = {}
         """For each suspected build that no node runs any more, when that was first seen."""
@@ -164,7 +164,7 @@ class Course:
         no node runs any more.
         """
         last_at = max(ending.last_failure_at for ending in endings)
-        last_wall = self._last_wall(failure, last_at)
+        last_wall = self._last_failure_wall(failure, last_at)
         has_failed = self.is_new_failure(failure, last_at)
         if has_failed and failure.recovering:
             self._note_relapse(pause_s=last_wall - failure.recovering.since_wall)
@@ -196,10 +196,10 @@ class Course:
         grace_s = OUTAGE_GRACE_S if failure.outages else 0.0
         if failure.recovering and due_at < self.recovered_at + grace_s:
             return False  # a late verdict about the time before the recovery
-        return self._last_wall(failure, due_at) > (failure.last_failure_wall or -inf)
+        return self._last_failure_wall(failure, due_at) > (failure.last_failure_wall or -inf)
 
     def _note_relapse(self, pause_s: float) -> None:
-        self._pauses_s = sorted([*self._pauses_s, pause_s])[-2:]
+        self._longest_pauses_s = sorted([*self._longest_pauses_s, pause_s])[-2:]
 
     def _update_recoveries(self, endings: Sequence[Ending], is_rolled_back: bool, now: float) -> None:
         for ending in endings:
@@ -224,9 +224,9 @@ class Course:
             return any(recovery.clean for recovery in latest)
         return any(recovery.has_stopped for recovery in latest)
 
-    def _last_wall(self, failure: FailureRecord, last_at: float) -> float:
+    def _last_failure_wall(self, failure: FailureRecord, last_at: float) -> float:
         """Return the Unix time of the last failure of all runs. `last_at` is that of this run, or -inf."""
-        return max(last_at + self._wall_offset_s, self._earlier_wall, failure.onset_wall)
+        return max(last_at + self._wall_offset_s, self._carried_failure_wall, failure.onset_wall)
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
         """Estimate when one kind of failure will be over."""
@@ -239,11 +239,12 @@ class Course:
 
     def _wait_s(self) -> float:
         """Return for how long no trial must fail before the incident can be recovering."""
-        if len(self._pauses_s) < 2:  # one relapse may be a fix that did not hold
+        if len(self._longest_pauses_s) < 2:  # one relapse may be a fix that did not hold
             return STOPPED_S
         # After two relapses, the failure comes and goes. The wait is then twice its second longest pause:
         # 40 s after pauses of 20 and 90 s.
-        return max(STOPPED_S, 2 * self._pauses_s[0])
+        second_longest_s = self._longest_pauses_s[0]
+        return max(STOPPED_S, 2 * second_longest_s)
 
     def _announced_wall(self, before: Recovering | None, over_at: float, now: float) -> float:
         """Return the time of the resolution that messages state. See `ANNOUNCED_ERROR_S`."""
