@@ -169,7 +169,7 @@ class Month:
         while rounds and detector.evidence("shard-0").tier is Tier.SUSPECT:
             self.rig.rest(1)
             rounds -= 1
-            self._note(detector.advance(detector._evaluated_at + 1))
+            self._note(detector.advance(detector._schedule.evaluated_at + 1))
         self.rig.rest(rounds)
 
     def _teach(self) -> None:

@@ -185,7 +185,7 @@ class Rig:
             assert not shard._open
             assert not shard.rounds._unfolded
             shard.rounds._scores.good_rounds.number += rounds
-            shard.rounds.unlearned_settled += rounds * shard._planned_routes
+            shard.rounds.unlearned_settled += rounds * shard._learned.initial_count
             for aspect in (Aspect.ARRIVAL, Aspect.SEND, Aspect.SESSION):  # these have trials in every round
                 for counter in shard._trials._counters.get(aspect, {}).values():
                     counter.number += rounds
@@ -205,7 +205,7 @@ class Rig:
             round_.arrived = len(routes) - round_.missed
             shard.rounds.fold(is_healthy=shard.tier is Tier.OK)
             shard.relearn(due_at)
-            detector._evaluate_soon(shard, due_at)
+            detector._schedule.mark_urgent(shard, due_at)
         alarms = detector.advance(due_at + 0.2)
         self.alarms += alarms
         return alarms

@@ -24,8 +24,10 @@ The detector does not wait for the deadline. A silent heartbeat counts at any mo
 a silence is. Every other failure arrives as a `Trial` once it has happened. The agent's own delays are
 subtracted from a heartbeat's latency and from its silence so far.
 
-detector.py    when each shard is evaluated, and its alarms
-shard.py       the state of one shard
+detector.py    the interface
+schedule.py    when each shard is evaluated
+tiers.py       the tier of a shard, and its alarms
+shard.py       the state of one shard, with learned_routes.py
 live_rounds.py the rounds of one shard, and their scores
 rounds.py      the heartbeats of one slot, and how surprising their losses and silences are
 trials.py      the streams of all failures except missing heartbeats
@@ -33,11 +35,13 @@ streams.py     the scores of the groups of one kind of failure
 evidence.py    the score of one stream, with the proof
 budget.py      the groups, and their weights
 silences.py, latencies.py, losses.py   what is normal; baseline.py stores the latencies and the loss
-resends.py, slow_start.py, slow_reads.py   three further rules for latency
+agent_delays.py, resends.py, slow_start.py, slow_reads.py   further rules for latency
 promise.py     how soon a loss would page, for `canary config --details`
 """
 
-from canary.judge.detector.detector import POLL_S, SUSPECT_ENDS, Detector, ShardEvidence
+from canary.judge.detector.detector import Detector, ShardEvidence
+from canary.judge.detector.schedule import POLL_S
 from canary.judge.detector.shard import QUIET_S
+from canary.judge.detector.tiers import SUSPECT_ENDS
 
 __all__ = ["POLL_S", "QUIET_S", "SUSPECT_ENDS", "Detector", "ShardEvidence"]

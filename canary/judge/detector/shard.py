@@ -1,7 +1,7 @@
 """The detector's state of one shard: heartbeats under way, scores, and what is normal.
 
     slot              one period of the schedule. Its heartbeats form a *round* (`live_rounds.py`)
-    place             the fixed index of a route in a round
+    place             the fixed index of a route in a round (`learned_routes.py`)
     silent            a heartbeat is so from its due time until it is *settled*: arrived, missed or excused
     pause allowance   the configured time for which a healthy chat may hold a heartbeat up
     trial             the result of any other test, such as a send. Its *aspect* names what was tested
@@ -21,7 +21,7 @@ Nearly all arrivals are *fast*: within the tolerated latency, on a healthy shard
 `catch_up` learns from them later.
 
 Missing heartbeats are scored in `LiveRounds`. All other failures, late arrivals included, are scored in
-`ShardTrials`. `evidence` returns both, and `change` sets the tier that `Detector` has chosen from it.
+`ShardTrials`. `evidence` returns both, and `tiers.py` sets the tier from it.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -29,7 +29,6 @@ from math import floor, inf
 
 from canary.config import Detection, Heartbeats
 from canary.events import (
-    Alarm,
     Aspect,
     HeartbeatId,
     Kind,
@@ -43,16 +42,14 @@ from canary.events import (
 )
 from canary.judge.batches import Deliveries
 from canary.judge.detector.baseline import ShardBaseline
-from canary.judge.detector.budget import Budget, Group
-from canary.judge.detector.evidence import CEILING
-from canary.judge.detector.latencies import Latencies
+from canary.judge.detector.budget import Budget
+from canary.judge.detector.learned_routes import LearnedRoutes
 from canary.judge.detector.live_rounds import SLOT_SHIFT, LiveRounds
 from canary.judge.detector.losses import Losses
 from canary.judge.detector.resends import ResendAllowance
-from canary.judge.detector.rounds import ARRIVED, EXCUSED, SETTLED, LearnedRoute, Round, SilenceCutoff
-from canary.judge.detector.silences import Silences
+from canary.judge.detector.rounds import ARRIVED, EXCUSED, Round, SilenceCutoff
 from canary.judge.detector.slow_reads import SlowReads
-from canary.judge.detector.streams import LiveGroup, failing_routes
+from canary.judge.detector.streams import LiveGroup, StreamReading
 from canary.judge.detector.trials import ShardTrials
 
 QUIET_S = 0.25
@@ -89,18 +86,16 @@ class ShardState:
         index: int,
         heartbeats: Heartbeats,
         detection: Detection,
-        routes: Sequence[Route],
+        learned: LearnedRoutes,
         live_groups: Sequence[LiveGroup],
         trials: ShardTrials,
     ) -> None:
         self.name = name
-        # These three belong to the schedule of `Detector`, which sets them.
         self.index = index
         """The position of this shard among all shards."""
+        # For `EvaluationSchedule`: whether the shard is in its heap, and must be evaluated at once
         self.is_planned = False
-        """Whether the detector has planned the next evaluation of this shard."""
         self.is_urgent = False
-        """Whether the shard must be evaluated at once, because something has failed."""
         # The state of the alarms, and their limits
         self.tier = Tier.OK
         self.paging: set[Kind] = set()
@@ -112,29 +107,20 @@ class ShardState:
         """The evidence that raises each alarm. A budget of an hour is 3600 at one heartbeat per second."""
         self.send_slot_s = heartbeats.period_s
         """The sends of a group of senders within one slot of this length are one round."""
-        self._period_s = heartbeats.period_s
-        self._planned_routes = len(routes)
-        """The number of routes at the start."""
+        self.period_s = heartbeats.period_s
         self._live_groups = live_groups
         self._trials = trials
         # What is normal
         self.losses = Losses(detection.tolerated_loss)
         self.resend_allowance = ResendAllowance()
         self.reads = SlowReads(detection.tolerated_latency_s)
-        self._pooled = Silences(prior=None)
-        """The silences of all routes together."""
-        self._learned = {
-            route: LearnedRoute(place, Silences(prior=self._pooled), Latencies(detection.tolerated_latency_s))
-            for place, route in enumerate(routes)
-        }
-        self._by_place = [*self._learned.values()]
-        self._fast_s = detection.tolerated_latency_s
+        self._learned = learned
+        self._tolerated_s = detection.tolerated_latency_s
         """Up to this latency, an arrival is in time whatever is normal on its route."""
         # The heartbeats under way
-        self._fast: list[tuple[Deliveries, int]] = []
+        self._queued: list[tuple[Deliveries, int]] = []
         """The fast arrivals that `catch_up` has not counted, each with the number of their round."""
-        self._fast_count = 0
-        """The number of deliveries in `_fast`."""
+        self._queued_deliveries = 0
         self._open: dict[HeartbeatId, dict[int, Round]] = {}
         """For each heartbeat that is still awaited: the places of its unsettled routes, with their round."""
         self._session_slot = -1
@@ -143,39 +129,33 @@ class ShardState:
 
     def _reset_rounds(self) -> None:
         """Discard the rounds and scores of missing heartbeats. What was learned as normal stays."""
-        self.rounds = LiveRounds(self._period_s, self._by_place, self._live_groups, self.losses)
+        self.rounds = LiveRounds(self.period_s, self._learned.by_place, self._live_groups, self.losses)
 
     def set_routes(self, routes: Sequence[Route], like: Callable[[Route], Route]) -> None:
-        """See `Detector.set_routes`. A route that goes keeps its place, for the heartbeats under way."""
+        """See `Detector.set_routes`."""
         self.catch_up()
-        for route in routes:
-            if route not in self._learned:
-                latencies = Latencies(self._fast_s)
-                latencies.resume(self._learned[like(route)].latencies.baseline(route), self._fast_s)
-                self._learned[route] = LearnedRoute(len(self._learned), Silences(self._pooled), latencies)
-                self._by_place.append(self._learned[route])
+        self._learned.add_new(routes, like)
         # `LiveStreams` identifies a group by its index, which may change now. The group's names stay.
         earlier = {group.names: index for index, group in enumerate(self._trials.weights(Kind.UNDELIVERED))}
         self._trials.set_routes(routes)
         weights = self._trials.weights(Kind.UNDELIVERED)
-        self._live_groups = _live_groups(weights, {route: self._learned[route].place for route in routes})
+        self._live_groups = self._learned.live_groups(weights)
         self.rounds.regroup(self._live_groups, [earlier.get(group.names) for group in weights])
 
     def start_paging(self, kinds: Collection[Kind]) -> None:
         self.tier = Tier.PAGE
         self.paging = set(kinds)
 
-    def reset(self, at: float) -> Alarm:
-        """Discard all evidence, and return the alarm that reports the state OK."""
+    def reset(self) -> None:
+        """Discard all evidence."""
         # Heartbeats on the way are discarded too. Otherwise the evidence that raised one alarm would raise it
         # again.
         self._reset_rounds()
         self._trials.reset()
-        for learned in self._by_place:
+        for learned in self._learned.by_place:
             learned.latencies.discard_run()
         self.paging.clear()
         self.unmeasured_rounds = 0
-        return self.change(OK, at, SETTLED, self.evidence(SETTLED))
 
     def end_kinds(self, left: Collection[Kind]) -> None:
         """End the alarms for all kinds of failure except those in `left`."""
@@ -187,21 +167,13 @@ class ShardState:
 
     # --- heartbeats
 
-    def places_of(self, routes: Sequence[Route]) -> Sequence[int]:
-        """Return the places of `routes`: a single route, or all routes of one sender in their order."""
-        # At the start, the routes of a sender have adjacent places (`_by_sender`), so a range describes them.
-        # That ends once `set_routes` has appended further routes.
-        if len(self._by_place) > self._planned_routes:
-            return [self._learned[route].place for route in routes]
-        first = self._learned[routes[0]].place
-        return range(first, first + len(routes))
-
-    def expect(self, heartbeat: HeartbeatId, due_at: float, places: Sequence[int]) -> None:
-        """Begin to wait for a heartbeat on the routes at these places."""
-        rounds = self._open.setdefault(heartbeat, {})
+    def expect(self, heartbeat: HeartbeatId, due_at: float, routes: Sequence[Route]) -> None:
+        """Begin to wait for a heartbeat on a single route, or on all routes of its sender."""
+        places = self._learned.places_of(routes)
+        round_by_place = self._open.setdefault(heartbeat, {})
         round_ = self.rounds.join(due_at, places)
         for place in places:
-            rounds[place] = round_
+            round_by_place[place] = round_
 
     def overdue(self, event: Outcome) -> None:
         """Count the heartbeat as evidence for a page from now on, until it arrives."""
@@ -216,12 +188,12 @@ class ShardState:
         return round_
 
     def _settle(self, heartbeat: HeartbeatId, round_: Round, places: Sequence[int], live: Live) -> None:
-        rounds = self._open[heartbeat]
-        if len(places) == len(rounds):
+        round_by_place = self._open[heartbeat]
+        if len(places) == len(round_by_place):
             del self._open[heartbeat]
         else:
             for place in places:
-                del rounds[place]
+                del round_by_place[place]
         round_.settle(places, live)
         if live is not EXCUSED:
             self.unmeasured_rounds = 0
@@ -233,7 +205,7 @@ class ShardState:
 
         `latency_s` excludes the agent's own delays.
         """
-        if self._fast:
+        if self._queued:
             self.catch_up()
         round_number = self.settle(event).number
         self._trials.count(ARRIVAL, round_number, (event.route,))
@@ -245,7 +217,9 @@ class ShardState:
         beyond_q95, beyond_q99 = learned.latencies.exceeded(latency_s)
         if self.tier is OK:
             learned.latencies.learn(latency_s, event.at)
-        if not beyond_q95 or latency_s <= self._fast_s + self.resend_allowance.seconds_at(event.at):
+        if not beyond_q95:
+            return None
+        if latency_s <= self._tolerated_s + self.resend_allowance.seconds_at(event.at):
             return None
         if learned.is_behind_a_late_one(event.due_at, event.at):
             return None
@@ -260,7 +234,7 @@ class ShardState:
         # Nearly all results of an agent come this way.
         table = event.arrivals
         heartbeat = table.heartbeat.id
-        places = self.places_of(table.routes)
+        places = self._learned.places_of(table.routes)
         times: Sequence[float] = table.received_at
         # `table` has a row for each receiver of the heartbeat. `event.places` are the rows that have
         # arrived now, and not places of a round. If they are only some of the rows, select those.
@@ -268,27 +242,28 @@ class ShardState:
             places = [places[row] for row in event.places]
             times = [times[row] for row in event.places]
         round_ = self._open[heartbeat][places[0]]
-        if self.tier is not OK or max(times) - table.began_at > self._fast_s:
+        if self.tier is not OK or max(times) - table.began_at > self._tolerated_s:
             return False
         self._settle(heartbeat, round_, places, ARRIVED)
-        self._fast.append((event, round_.number))
-        self._fast_count += len(places)
-        if self._fast_count >= FAST_ROUNDS * self._planned_routes:
+        self._queued.append((event, round_.number))
+        self._queued_deliveries += len(places)
+        if self._queued_deliveries >= FAST_ROUNDS * self._learned.initial_count:
             self.catch_up()
         return True
 
     def catch_up(self) -> None:
         """Learn from the queued fast arrivals. Each method that reads what was learned calls this first."""
         # Several rounds at once cost less, because the shard's data stay in the processor's caches.
-        fast = self._fast
-        self._fast = []
-        self._fast_count = 0
-        for deliveries, round_number in fast:
+        queued = self._queued
+        self._queued = []
+        self._queued_deliveries = 0
+        by_place = self._learned.by_place
+        for deliveries, round_number in queued:
             table = deliveries.arrivals
-            places = self.places_of(table.routes)
+            places = self._learned.places_of(table.routes)
             due_at = table.heartbeat.due_at
             for row in deliveries.places:
-                learned = self._by_place[places[row]]
+                learned = by_place[places[row]]
                 learned.silences.learn(table.settled_at[row] - due_at)
                 learned.latencies.learn(table.received_at[row] - table.began_at, due_at)
             if self._trials.is_counted(ARRIVAL):
@@ -297,11 +272,11 @@ class ShardState:
 
     def slow_from_s(self, route: Route, at: float) -> float:
         """See `Detector.slow_from_s`."""
-        if self._fast:
+        if self._queued:
             self.catch_up()
         learned = self._learned.get(route)
         usual_s = learned.latencies.usual_up_to_s(self.tier is Tier.PAGE) if learned else 0.0
-        return max(usual_s, self._fast_s + self.resend_allowance.seconds_at(at))
+        return max(usual_s, self._tolerated_s + self.resend_allowance.seconds_at(at))
 
     def slow_arrival(self, event: Outcome, delayed_s: float) -> SlowArrival | None:
         """Return the event for an arrival that is slow. Call this before `arrive` learns from it.
@@ -309,7 +284,7 @@ class ShardState:
         `delayed_s` is how much of its latency the agent itself may have caused. It is subtracted only until
         a slowdown has paged. From then on, a busy agent would hide a part of the slowdown.
         """
-        if event.latency_s is None or event.latency_s <= self._fast_s:
+        if event.latency_s is None or event.latency_s <= self._tolerated_s:
             return None
         excused_s = 0.0 if Kind.LATE in self.paging else delayed_s
         if event.latency_s - excused_s <= self.slow_from_s(event.route, event.at):
@@ -318,7 +293,7 @@ class ShardState:
 
     def is_in_slowdown(self, event: Outcome) -> bool:
         """Return True if a slowdown has paged, and has lately shown on the route of this arrival."""
-        recent_at = event.at - SLOWDOWN_ROUNDS * self._period_s
+        recent_at = event.at - SLOWDOWN_ROUNDS * self.period_s
         return Kind.LATE in self.paging and self._learned[event.route].late_at > recent_at
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
@@ -346,10 +321,12 @@ class ShardState:
     def baseline(self) -> ShardBaseline:
         self.catch_up()
         routes = [learned.latencies.baseline(route) for route, learned in self._learned.items()]
-        medians_s = [learned.latencies.slow_median_s() for learned in self._by_place]
+        medians_s = [learned.latencies.slow_median_s() for learned in self._learned.by_place]
         slow_s = max((median_s for median_s in medians_s if median_s), default=None)
         reads = self.reads.latencies.baseline(routes[0].route)
-        return ShardBaseline(self._fast_s, routes, self.losses.settled, self.losses.missed, slow_s, reads)
+        return ShardBaseline(
+            self._tolerated_s, routes, self.losses.settled, self.losses.missed, slow_s, reads
+        )
 
     def resume(self, baseline: ShardBaseline, at: float) -> list[Tolerated]:
         """Continue with what an earlier run has learned. Return the tolerated loss if it has changed."""
@@ -374,7 +351,7 @@ class ShardState:
 
     def count_trials(self, aspect: Aspect, due_at: float, routes: tuple[Route, ...]) -> int:
         """Count trials in the slot of `due_at`, whatever their results, and return the slot's number."""
-        slot = floor(due_at / self._period_s + SLOT_SHIFT)  # the shift offsets rounding errors
+        slot = floor(due_at / self.period_s + SLOT_SHIFT)  # the shift offsets rounding errors
         if aspect is ARRIVAL:
             slot = self.rounds.number_in(slot)  # `arrive` counts arrivals by the number of their round too
         elif aspect is SEND:
@@ -387,19 +364,19 @@ class ShardState:
         self._trials.count(aspect, slot, routes)
         return slot
 
-    # --- evidence and alarms
+    # --- evidence
 
     def next_evaluation_at(self) -> float:
-        """Return when silence must be evaluated next: -inf for at each poll, and inf for never."""
+        """Return from when on the shard must be evaluated regularly. -inf: already. inf: not at all."""
         if self.tier is not OK:  # one comparison for a healthy shard
             if self.tier is Tier.SUSPECT:
                 return -inf
             if Kind.UNDELIVERED in self.paging:  # further silence can raise no further alarm
                 return inf
         # The first open heartbeat is the oldest. A loop reads it without a call.
-        for oldest in self._open.values():
-            place = next(iter(oldest))
-            return oldest[place].due_at[place] + QUIET_S
+        for round_by_place in self._open.values():
+            place = next(iter(round_by_place))
+            return round_by_place[place].due_at[place] + QUIET_S
         return inf
 
     def evidence(self, cutoff: SilenceCutoff) -> _RoundsByKind:
@@ -414,44 +391,15 @@ class ShardState:
         evidence = self._trials.evidence() if Kind.UNDELIVERED in self.paging else self.evidence(cutoff)
         return {kind: rounds for kind, rounds in evidence.items() if kind not in self.paging}
 
-    def change(self, tier: Tier, now: float, cutoff: SilenceCutoff, evidence: _RoundsByKind) -> Alarm:
-        """Change the tier, and return the alarm that reports it."""
-        was = self.tier
-        self.tier = tier
-        # The alarm names the strongest kind of failure, and the routes where it occurs.
-        kind = max(evidence, key=evidence.__getitem__)
-        if tier is Tier.PAGE:
-            self.paging.add(kind)
+    def read(self, kind: Kind, cutoff: SilenceCutoff) -> list[StreamReading]:
+        """Return the score and the onset of each stream of one kind, for an alarm."""
         if kind is Kind.UNDELIVERED:
-            readings = self.rounds.read(cutoff, [*self._learned])
-        else:
-            readings = self._trials.read(kind)
-        strongest = max(
-            readings, key=lambda reading: (reading.weight * reading.score, -reading.onset_at), default=None
-        )
-        return Alarm(
-            shard=self.name,
-            tier=tier,
-            was=was,
-            at=now,
-            evidence_rounds=sum(evidence.values()),
-            loss=strongest.loss if strongest else 0.0,
-            onset_at=min(strongest.onset_at, now) if strongest else now,
-            routes=failing_routes(readings),
-            kind=kind,
-        )
+            return self.rounds.read(cutoff, [*self._learned])
+        return self._trials.read(kind)
 
     @property
     def is_unmeasured(self) -> bool:
         return self.unmeasured_rounds >= UNMEASURED_ROUNDS and self.tier is not Tier.PAGE
-
-    def page_unmeasured(self, now: float) -> Alarm:
-        was = self.tier
-        self.tier = Tier.PAGE
-        self.paging.add(Kind.UNMEASURED)
-        onset_at = now - self.unmeasured_rounds * self._period_s
-        # This alarm comes from no score. It reports the highest evidence, a total loss, and no routes.
-        return Alarm(self.name, Tier.PAGE, was, now, CEILING, 1.0, onset_at, (), Kind.UNMEASURED)
 
 
 def shard_states(
@@ -464,25 +412,9 @@ def shard_states(
     shards: dict[str, ShardState] = {}
     shared: dict[tuple[LiveGroup, ...], tuple[LiveGroup, ...]] = {}
     for name, members in routes.items():
-        places = {route: place for place, route in enumerate(_by_sender(members))}
-        groups = _live_groups(budget.weights(Kind.UNDELIVERED, members), places)
+        learned = LearnedRoutes(members, detection.tolerated_latency_s)
+        groups = learned.live_groups(budget.weights(Kind.UNDELIVERED, members))
         groups = shared.setdefault(groups, groups)  # equal shards share one tuple, which saves memory
         trials = ShardTrials(members, budget)
-        shards[name] = ShardState(
-            name, len(shards), heartbeats.of(name), detection, [*places], groups, trials
-        )
+        shards[name] = ShardState(name, len(shards), heartbeats.of(name), detection, learned, groups, trials)
     return shards
-
-
-def _live_groups(weights: Mapping[Group, float], places: Mapping[Route, int]) -> tuple[LiveGroup, ...]:
-    return tuple(
-        LiveGroup(tuple([places[route] for route in group.routes]), weight, group.single)
-        for group, weight in weights.items()
-    )
-
-
-def _by_sender(routes: Sequence[Route]) -> list[Route]:
-    """Return the routes in their order, except that those of one sender follow each other."""
-    senders = dict.fromkeys(route.sender for route in routes)
-    rank = {sender: number for number, sender in enumerate(senders)}
-    return sorted(routes, key=lambda route: rank[route.sender])

@@ -306,10 +306,10 @@ def test_only_shards_with_a_silent_heartbeat_are_evaluated(monkeypatch: pytest.M
     clockwork = Clockwork(Rig(grid(5, 2, 2)), Random(5))
     clockwork.latency_s = lambda: 0.1
     clockwork.lost = lambda route, due_at: route.sender == "s3-0" and 10 <= due_at < 11
-    evaluated, evaluate = set(), clockwork.rig.detector._evaluate
+    evaluated, evaluate = set(), clockwork.rig.detector._tiers.evaluate
     monkeypatch.setattr(
-        clockwork.rig.detector,
-        "_evaluate",
+        clockwork.rig.detector._tiers,
+        "evaluate",
         lambda shard, now: evaluated.add(shard.name) or evaluate(shard, now),
     )
     clockwork.run(30)
@@ -325,10 +325,12 @@ def test_the_next_evaluation_is_the_earliest_of_all_shards(monkeypatch: pytest.M
 
     def checked() -> float | None:
         found = next_deadline()
-        if not detector._has_urgent_shard:
+        if not detector._schedule.has_urgent_shard:
             next(compared)
             earliest_at = min(shard.next_evaluation_at() for shard in detector._shards.values())
-            assert (inf if found is None else found) == max(earliest_at, detector._evaluated_at + POLL_S)
+            assert (inf if found is None else found) == max(
+                earliest_at, detector._schedule.evaluated_at + POLL_S
+            )
         return found
 
     monkeypatch.setattr(detector, "next_deadline", checked)
