@@ -34,9 +34,9 @@ trials.py      the streams of all failures except missing heartbeats
 streams.py     the scores of the groups of one kind of failure
 evidence.py    the score of one stream, with the proof
 budget.py      the groups, and their weights
-silences.py, latencies.py, losses.py   what is normal; baseline.py stores the latencies and the loss
+silences.py, latencies.py with histogram.py, losses.py   what is normal; baseline.py stores latencies and loss
 agent_delays.py, resends.py, slow_start.py, slow_reads.py   further rules for latency
-promise.py     how soon a loss would page, for `canary config --details`
+promise.py     how soon a loss would page, for `canary config --details`, with simulated_loss.py
 """
 
 from canary.judge.detector.detector import Detector, ShardEvidence

@@ -153,7 +153,7 @@ class ShardState:
         self._reset_rounds()
         self._trials.reset()
         for learned in self._learned.by_place:
-            learned.latencies.discard_run()
+            learned.latencies.discard_held()
         self.paging.clear()
         self.unmeasured_rounds = 0
 

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 Count = Annotated[int, Meta(ge=0)]
 
 Bucket = Annotated[int, Meta(ge=-2_000, le=3_000)]
-"""The index of a bucket of `Latencies`. These limits are below a millisecond and above a month."""
+"""The index of a bucket of `RouteHistogram`. These limits are below a millisecond and above a month."""
 
 START_MAX_S = 1800.0
 """A route that is slow for longer has had no slow start. That latency stays normal."""

@@ -64,7 +64,7 @@ def test_latency_is_judged_from_the_first_arrivals(earlier_s, normal_s, late_s) 
 def test_a_slowdown_is_not_learned_while_it_lasts_or_after_it_has_paged(before: int) -> None:
     latencies = learned(*[0.01] * before, *[2.0] * 30)
     assert latencies.exceeded(2.0) == (True, True)
-    latencies.discard_run()
+    latencies.discard_held()
     latencies.learn(0.01)
     assert latencies.baseline(ROUTE) == RouteBaseline(ROUTE, before + 1, {}, fast_mean_s=0.01)
 
