@@ -7,7 +7,8 @@ the time limits of the schedule, and no statistics, incidents or sockets.
 Begin with `Ledger` in `ledger.py`. Its `observe` takes facts and its `advance` takes the time. Both return
 findings, and neither blocks or reads a clock.
 
-    entry.py, senders.py       what is known about one heartbeat, and about one sender
+    entry.py, route_state.py   what is known about one heartbeat, and about one of its routes
+    senders.py, presence.py    what is known about one sender, and about one canary's session
     entry_table.py             the entries of all heartbeats
     arrivals.py, silence.py    a route on which the heartbeat has arrived, and one on which it has not
     lookups.py, askers.py      what a lookup proves, and which canary makes it

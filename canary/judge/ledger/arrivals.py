@@ -13,10 +13,12 @@ from math import inf
 
 from canary.events import CanaryName, Flag, Live, Received, Verdict
 from canary.judge.batches import NO_FLAGS
-from canary.judge.ledger.entry import WAITING, LedgerEntry, RouteState
+from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.entry_table import EntryTable
+from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reports import HeartbeatReports
-from canary.judge.ledger.sessions import AFTERMATH_S, Presence
+from canary.judge.ledger.route_state import WAITING, RouteState
+from canary.judge.ledger.sessions import AFTERMATH_S
 from canary.judge.ledger.settler import EntrySettler
 
 AWAY = (Verdict.DETACHED, Verdict.VOID)

@@ -1,8 +1,10 @@
-"""Chooses the canaries that look up a heartbeat in the store and the replay."""
+"""Chooses the canaries that look up a heartbeat in the store and the replay, and interprets their answers."""
 
 from collections.abc import Container
 
-from canary.events import CanaryName
+from msgspec.structs import replace
+
+from canary.events import CanaryName, Looked
 from canary.judge.ledger.entry import LedgerEntry
 
 
@@ -49,3 +51,17 @@ def choose_asker(attached: list[CanaryName], seq: int, sender: int, every: int) 
     # every time. Three canaries ask in the order 0 1 2, 1 2 0, 2 0 1.
     turn = seq // every + sender
     return attached[(turn + turn // len(attached)) % len(attached)]
+
+
+def as_asker_sees(entry: LedgerEntry, answer: Looked) -> Looked:
+    """Return the answer as it holds for the server of the canary that asked.
+
+    Where servers federate, a heartbeat is stranded if only the sender's server has it. But if the asker's
+    server had delivered it before the lookup, that server has got it and lost it. It is then "not found".
+    """
+    if not answer.is_stranded:
+        return answer
+    state = entry.routes.get(answer.asker)
+    if state is None or state.receipt is None or state.receipt.at >= answer.began_at:
+        return answer
+    return replace(answer, found=False, is_stranded=False)

@@ -53,8 +53,8 @@ from canary.events import (
 )
 from canary.events.fleet_memory import Refusals
 from canary.judge.ledger.call_series import CallSeries, HeldCall, RefusalMemory
+from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reached import IN_A_ROW, FailureRow, answering_node
-from canary.judge.ledger.sessions import Presence
 from canary.judge.timeline.restarts import DRAINING
 
 

@@ -1,10 +1,15 @@
-"""The records of the ledger: everything known about one heartbeat, and about each of its routes.
+"""The ledger's record of one heartbeat: its send, the shard's answer, its arrivals, lookups and verdicts.
 
-The ledger fills them in and `verdicts` reads them. An entry also applies the rules that need only its own
-data: whether an arrival is ordinary or reordered, and whether a lookup counts.
+The ledger fills it in, and `verdicts.py` reads it. A time is inf until its event has happened.
 
-The *place* of a receiver is its index among the sender's receivers, and so its row in the table `Arrivals`.
-*Silence* means that the heartbeat has not arrived on a route. A time is inf until its event has happened.
+An entry keeps its routes in one of two forms:
+
+    plain      `arrivals`, a table with a row for each receiver. The index of a row is the receiver's *place*.
+               It can hold only ordinary arrivals, which is enough for nearly every heartbeat
+    unfolded   `routes`, with a `RouteState` for each receiver. It can hold anything
+
+The first read of `routes` unfolds the entry for good. That changes no result, but costs time and memory. So
+the code for ordinary heartbeats avoids `routes`, and the methods that read it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,60 +25,25 @@ from canary.events import (
     Closed,
     End,
     Fact,
-    Flag,
     Heartbeat,
     Labels,
     Live,
     Looked,
     Received,
-    Route,
-    Settled,
-    Verdict,
 )
-from canary.judge.batches import NO_FLAGS, Arrivals, Completed, with_shape
+from canary.judge.batches import Arrivals, Completed, with_shape
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, HeartbeatLookups
+from canary.judge.ledger.presence import Presence
+from canary.judge.ledger.route_state import WAITING as WAITING  # released in this module
+from canary.judge.ledger.route_state import RouteState
 from canary.judge.ledger.senders import LabelledRoutes, SenderRoutes
-from canary.judge.ledger.sessions import Presence
 
 UNKNOWN_END = End("", UNKNOWN, UNKNOWN)
 """The sender's end of a heartbeat from an earlier run whose sender is not in today's plan."""
 
-WAITING = (Live.EXPECTED, Live.OVERDUE)
-"""The live states that are not final: another state follows."""
-
-
-class RouteState(Struct, eq=False, gc=False):
-    """The state of one heartbeat at one receiver, such as awaited, arrived, or arrived twice."""
-
-    route: Route
-    receiver: Presence
-    labels: Labels
-    live: Live = Live.EXPECTED
-    receipt: Received | None = None
-    """The first arrival."""
-    flags: frozenset[Flag] = NO_FLAGS
-    excuse: Verdict | None = None
-    """Why silence on this route proves nothing, as the verdict that it leads to; None: silence counts."""
-    excuse_reason: str = ""
-    settled: Settled | None = None
-    """The latest verdict."""
-    is_polled: bool = False
-    """True if the receiver uses long polls, and `labels` has the node that answered its first poll after the
-    acceptance. That node should have delivered the heartbeat, so the label stays if another one does."""
-
-    @property
-    def is_silent(self) -> bool:
-        return self.live in WAITING and self.receipt is None
-
 
 class LedgerEntry(Struct, eq=False, gc=False):
-    """All that is known about one heartbeat: its send, the shard's answer, arrivals, lookups and verdicts.
-
-    Nearly every heartbeat is accepted and arrives everywhere in time. As long as nothing else has happened,
-    the entry is *plain*: it has only the table `arrivals`. The first use of `routes` converts the table to a
-    state for each route, which all rules read. That cannot be undone, and changes no result: it only costs
-    time and memory. So the fast path avoids `routes`, and the methods that read it.
-    """
+    """`EntryTable.new` makes it."""
 
     # The send, and its time limits.
     heartbeat: Heartbeat
@@ -93,15 +63,15 @@ class LedgerEntry(Struct, eq=False, gc=False):
     sender_end: End = UNKNOWN_END
     """The node that accepted the heartbeat; until that is known, the node of the sender's session."""
 
-    # The routes: as `arrivals` while the entry is plain, and then as `_routes`.
+    # The routes.
     labelled: LabelledRoutes | None = None
-    """A cache of the labels of its routes. `current_labels` fills it at the send, and renews it after the
-    accepting node or a session has changed. None without a sender."""
+    """The cache of `current_labels`. None without a sender."""
     arrivals: Arrivals | None = None
-    """None if the entry is not plain."""
+    """None once the entry is unfolded."""
     unreported: list[int] = []  # msgspec gives each entry a list of its own
     """The places in `arrivals` that have no verdict yet, in the order of their arrival."""
     _routes: dict[CanaryName, RouteState] | None = None
+    """None while the entry is plain."""
     undecided: int = 0
     """Number of routes without a verdict."""
 
@@ -117,7 +87,7 @@ class LedgerEntry(Struct, eq=False, gc=False):
     answer: str = "no answer yet"
     """`ACCEPTED`, or the text of the error."""
     is_send_tried: bool = False
-    """The trial of the send was reported, or there is none because the agent itself was at fault."""
+    """No trial of the send is left to report: it was reported, or must not count in this agent."""
 
     # The progress of the ledger, and what else its record needs.
     leaks: tuple[CanaryName, ...] = ()
@@ -129,7 +99,7 @@ class LedgerEntry(Struct, eq=False, gc=False):
     closed: Closed | Completed | None = None
     """The latest record that was reported."""
     is_record_due: bool = False
-    """A lookup has failed since the last complete record."""
+    """A lookup has failed, so the record must be reported again once the lookups are over."""
     round_trip_s: float | UnsetType = UNSET
     """The round trip of the network to the shard when it was sent."""
     latency_error_s: float | None = 0.0
@@ -137,9 +107,11 @@ class LedgerEntry(Struct, eq=False, gc=False):
     user: str | UnsetType = UNSET
     """The visiting account that sent it."""
 
+    # --- the routes, and the arrivals on them
+
     @property
     def routes(self) -> dict[CanaryName, RouteState]:
-        """The state of this heartbeat at each receiver. After its first use, the entry is not plain."""
+        """The state of this heartbeat at each receiver. Reading it unfolds the entry."""
         return self._routes or self.unfold()
 
     def unfold(self) -> dict[CanaryName, RouteState]:
@@ -164,28 +136,6 @@ class LedgerEntry(Struct, eq=False, gc=False):
                 state.settled = table.verdict(place)
             yield state
 
-    @property
-    def is_answer_final(self) -> bool:
-        """True once the shard has answered the send, or the deadline has passed.
-
-        Arrivals are counted only then, because the answer may name the node that accepted the heartbeat.
-        """
-        return self.answered_at is not None or self.deadline_passed
-
-    def is_overtaken(self, receiver: CanaryName) -> bool:
-        """Record this heartbeat's arrival at a receiver. Return True if a later one has arrived before it.
-
-        True only if the shard had accepted this heartbeat before the later one was sent. Two heartbeats that
-        are on their way at the same time may arrive in either order.
-        """
-        assert self.sender is not None
-        newest_sent_at = self.sender.newest_sent_at(self.heartbeat.shape.channel)
-        place = self.sender.receivers.places[receiver]
-        if self.sent_at >= newest_sent_at[place]:
-            newest_sent_at[place] = self.sent_at
-            return False
-        return self.accepted_at < newest_sent_at[place]
-
     def add_plain(self, facts: Sequence[Fact], start: int) -> int:
         """Add `facts[start]` and the following facts to `arrivals`, while they are ordinary arrivals.
 
@@ -207,11 +157,17 @@ class LedgerEntry(Struct, eq=False, gc=False):
                 return index
             place = receivers.places.get(fact.receiver)
             at = fact.at
-            if place is None or table.stamps[place] is not None or at > self.deadline_at:
-                return index  # leaked, duplicated or late
+            if place is None:
+                return index  # leaked
+            if table.stamps[place] is not None:
+                return index  # duplicated
+            if at > self.deadline_at:
+                return index  # late
+            if sent_at < newest_sent_at[place]:
+                return index  # a later heartbeat has arrived first
             receiver = receivers.members[place]
-            if sent_at < newest_sent_at[place] or table.labels[place].receiver is not receiver.end:
-                return index  # overtaken, or on another session: each session has its own `End` object
+            if table.labels[place].receiver is not receiver.end:
+                return index  # on another session: each session has its own `End` object
             if at > receiver.alive_at:  # an arrival also shows that the session works
                 receiver.alive_at = at
             newest_sent_at[place] = sent_at
@@ -222,61 +178,35 @@ class LedgerEntry(Struct, eq=False, gc=False):
             self.unreported.append(place)
         return len(facts)
 
-    @property
-    def is_accepted(self) -> bool:
-        # A heartbeat that was received or found was accepted, even if the shard never confirmed it.
-        return (
-            self.acked is not None
-            or self.lookups.is_found
-            or any(state.receipt is not None for state in self.routes.values())
-        )
+    def is_overtaken(self, receiver: CanaryName) -> bool:
+        """Record this heartbeat's arrival at a receiver. Return True if a later one has arrived before it.
 
-    @property
-    def is_stored(self) -> bool | None:
-        """Whether the heartbeat is in the store, or None if that is unknown.
-
-        A send without a confirmation may be stuck, and take effect only after the store's final "not found".
-        So that answer counts as unknown if a receiver or the replay first had the heartbeat after it.
+        True only if the shard had accepted this heartbeat before the later one was sent. Two heartbeats that
+        are on their way at the same time may arrive in either order.
         """
-        found = self.lookups.stored.found
-        if found is not False or self.acked is not None:
-            return found
-        seen_at = [state.receipt.at for state in self.routes.values() if state.receipt is not None]
-        seen_at += [answer.at for answer in self.lookups.answers if answer.found]
-        if seen_at and min(seen_at) > self.lookups.stored.denied_at:
-            return None
-        return False
-
-    def counts(self, answer: Looked) -> bool:
-        """Return True if the answer is valid evidence for or against the shard.
-
-        That needs a confirmed heartbeat. "Not found" also needs a lookup that began at least `AUDIT_AFTER_S`
-        seconds after the confirmation.
-        """
-        if self.acked is None or self.answered_at is None:
+        assert self.sender is not None
+        newest_sent_at = self.sender.newest_sent_at(self.heartbeat.shape.channel)
+        place = self.sender.receivers.places[receiver]
+        if self.sent_at >= newest_sent_at[place]:
+            newest_sent_at[place] = self.sent_at
             return False
-        return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S
+        return self.accepted_at < newest_sent_at[place]
 
-    def as_asker_sees(self, answer: Looked) -> Looked:
-        """Return the answer as it holds for the server of the canary that asked.
-
-        Where servers federate, a heartbeat is stranded if only the sender's server has it. But if the asker's
-        server had delivered it before the lookup, that server has got it and lost it. It is then "not found".
-        """
-        if not answer.is_stranded:
-            return answer
-        state = self.routes.get(answer.asker)
-        if state is None or state.receipt is None or state.receipt.at >= answer.began_at:
-            return answer
-        return replace(answer, found=False, is_stranded=False)
+    def missing(self) -> tuple[CanaryName, ...]:
+        """Return the receivers at which this heartbeat has not arrived."""
+        is_plain = self.arrivals is not None
+        if is_plain and not self.undecided:  # in a plain entry, only arrivals have verdicts
+            return ()
+        return tuple(name for name, state in self.routes.items() if state.receipt is None)
 
     def labels(self, receiver: Presence) -> Labels:
+        """Return the labels of the route to a receiver, with its present session."""
         return with_shape(receiver.labels(self.sender_end, self.sent_at), self.heartbeat.shape)
 
     def current_labels(self, sender: SenderRoutes, changes_by_shard: Mapping[str, int]) -> LabelledRoutes:
         """Return the labels of all routes, renewed if the accepting node or a session has changed.
 
-        `changes_by_shard` is `Sessions.changes`.
+        `changes_by_shard` counts the changes of each shard's sessions.
         """
         labelled = self.labelled
         changes = changes_by_shard[self.heartbeat.shard]
@@ -284,10 +214,13 @@ class LedgerEntry(Struct, eq=False, gc=False):
             labelled = self.labelled = sender.labelled(self.sender_end, self.sent_at, changes)
         return labelled
 
+    # --- the answers of the shard, of its store and of its replay
+
     def accept(self, acked: Acked) -> None:
         self.acked = acked
+        # For another agent's heartbeat, `Ledger.date_acceptance` sets the time.
         if self.sender is None or not self.sender.is_remote:
-            self.accepted_at = acked.at  # for another agent's heartbeat, a later one reports that time
+            self.accepted_at = acked.at
         self.move_sender(acked.node, acked.build)
 
     def move_sender(self, node: str, build: str) -> None:
@@ -303,6 +236,51 @@ class LedgerEntry(Struct, eq=False, gc=False):
         for state in self.routes.values():
             state.labels = replace(state.labels, sender=self.sender_end)
 
+    @property
+    def is_answer_final(self) -> bool:
+        """True once the shard has answered the send, or the deadline has passed.
+
+        Arrivals are counted only then, because the answer may name the node that accepted the heartbeat.
+        """
+        return self.answered_at is not None or self.deadline_passed
+
+    @property
+    def is_accepted(self) -> bool:
+        # A heartbeat that was received or found was accepted, even if the shard never confirmed it.
+        return (
+            self.acked is not None
+            or self.lookups.is_found
+            or any(state.receipt is not None for state in self.routes.values())
+        )
+
+    @property
+    def is_stored(self) -> bool | None:
+        """Whether the heartbeat is in the store, or None if that is unknown.
+
+        For example, a send gets no answer, and the store's final answer is "not found". If a receiver or
+        the replay first has the heartbeat after that, the send may have been stuck, so the result is None.
+        """
+        found = self.lookups.stored.found
+        if found is not False or self.acked is not None:
+            return found
+        seen_at = [state.receipt.at for state in self.routes.values() if state.receipt is not None]
+        seen_at += [answer.at for answer in self.lookups.answers if answer.found]
+        if seen_at and min(seen_at) > self.lookups.stored.denied_at:
+            return None
+        return False
+
+    def counts(self, answer: Looked) -> bool:
+        """Return True if the answer of a lookup is valid evidence for or against the shard.
+
+        That needs a confirmed heartbeat. "Not found" also needs a lookup that began at least `AUDIT_AFTER_S`
+        seconds after the confirmation.
+        """
+        if self.acked is None or self.answered_at is None:
+            return False
+        return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S
+
+    # --- the next check, and the record
+
     def next_wake_at(self, now: float) -> float:
         """Return when this heartbeat must be checked again, because a lookup is due or a time limit ends."""
         lookups = self.lookups
@@ -317,55 +295,48 @@ class LedgerEntry(Struct, eq=False, gc=False):
         lookup_at = lookups.due_at if now < lookups.due_at else inf
         return min(now + AUDIT_EVERY_S, limit_at, lookup_at)
 
-    def missing(self) -> tuple[CanaryName, ...]:
-        """Return the receivers at which this heartbeat has not arrived."""
-        if self.arrivals is not None and not self.undecided:  # in a plain entry, only arrivals have verdicts
-            return ()
-        return tuple(name for name, state in self.routes.items() if state.receipt is None)
-
     def whole_record(self) -> Completed | None:
-        """Return the compact record if it contains all that is known, so that it can replace the entry.
-
-        `Completed` has the arrivals and the answer to the send, but no lookups. So the entry must still be
-        plain, and have no lookup that is planned (`due_at`) or answered.
-        """
-        is_whole = self.arrivals is not None and self.lookups.due_at == inf and not self.lookups.answers
-        if is_whole and isinstance(self.closed, Completed):
-            return self.closed
-        return None
+        """Return the reported record if it contains all that is known, so that it can replace the entry."""
+        if self.arrivals is None or not isinstance(self.closed, Completed):
+            return None
+        is_looked_up = self.lookups.due_at < inf or self.lookups.answers
+        return None if is_looked_up else self.closed  # `Completed` has no lookups
 
     def record(self, at: float) -> Closed | Completed:
         """Return the record to report. The first one of a plain entry has the compact form `Completed`."""
         is_remote = self.sender is not None and self.sender.is_remote
         acked = self.acked
-        if self.arrivals is not None and acked is not None and self.closed is None:
-            return Completed(
-                self.arrivals,
-                self.sent_at,
-                acked.at,
-                acked.node,
-                acked.build,
-                at,
-                is_remote,
-                self.latency_error_s,
-                acked.message_id,
-                self.round_trip_s,
-            )
-        settled = tuple([state.settled for state in self.routes.values() if state.settled])
-        return Closed(
-            self.heartbeat,
+        if self.arrivals is None or acked is None or self.closed is not None:
+            return self._full_record(at, is_remote)
+        return Completed(
+            self.arrivals,
             self.sent_at,
-            self.answered_at,
-            self.answer,
-            acked.node if acked else None,
-            acked.build if acked else None,
-            self.lookups.answers,
-            settled,
+            acked.at,
+            acked.node,
+            acked.build,
             at,
-            self.leaks,
-            self.bug,
             is_remote,
             self.latency_error_s,
+            acked.message_id,
+            self.round_trip_s,
+        )
+
+    def _full_record(self, at: float, is_remote: bool) -> Closed:
+        acked = self.acked
+        return Closed(
+            heartbeat=self.heartbeat,
+            sent_at=self.sent_at,
+            answered_at=self.answered_at,
+            answer=self.answer,
+            node=acked.node if acked else None,
+            build=acked.build if acked else None,
+            looks=self.lookups.answers,
+            settled=tuple([state.settled for state in self.routes.values() if state.settled]),
+            at=at,
+            leaks=self.leaks,
+            bug=self.bug,
+            remote=is_remote,
+            latency_error_s=self.latency_error_s,
             user=self.user,
             round_trip_s=self.round_trip_s,
             message_id=acked.message_id if acked else UNSET,

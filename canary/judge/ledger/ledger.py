@@ -57,14 +57,15 @@ from canary.events import (
 )
 from canary.judge.batches import Batch, Deliveries, flat
 from canary.judge.ledger.arrivals import ArrivalRules
-from canary.judge.ledger.askers import askers_of
+from canary.judge.ledger.askers import as_asker_sees, askers_of
 from canary.judge.ledger.calls import CallJudge
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.entry_table import EntryTable
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, is_sampled
+from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reports import HeartbeatReports
 from canary.judge.ledger.send_places import SendPlaces
-from canary.judge.ledger.sessions import Presence, Sessions
+from canary.judge.ledger.sessions import Sessions
 from canary.judge.ledger.settler import EntrySettler
 from canary.judge.ledger.silence import SilenceRules
 
@@ -391,7 +392,7 @@ class Ledger:
                 self._record_send_result(entry, at, Kind.UNACKED, reason, fact.code)
                 self._silence.excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
             case Looked():
-                fact = entry.as_asker_sees(fact)
+                fact = as_asker_sees(entry, fact)
                 counts = entry.counts(fact) and fact.asker in self._presences
                 has_arrived = fact.asker not in entry.missing()
                 for answer, failed in entry.lookups.add(fact, counts, has_arrived):

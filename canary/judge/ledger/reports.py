@@ -28,9 +28,11 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import Batch, Expected, Successes
-from canary.judge.ledger.entry import LedgerEntry, RouteState
+from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger.presence import Presence
+from canary.judge.ledger.route_state import RouteState
 from canary.judge.ledger.send_places import SendPlaces
-from canary.judge.ledger.sessions import Presence, Sessions
+from canary.judge.ledger.sessions import Sessions
 
 FLAG_KINDS = {
     Flag.CORRUPTED: Kind.CORRUPTED,

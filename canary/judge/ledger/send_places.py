@@ -10,7 +10,7 @@ look like a node at which every send fails.
 from collections import defaultdict, deque
 
 from canary.events import End
-from canary.judge.ledger.sessions import Presence
+from canary.judge.ledger.presence import Presence
 
 FOLLOWING_MIN = 100
 """Sends count at their sessions' nodes again after so many were accepted there, without a failed send."""

@@ -15,7 +15,7 @@ from operator import is_
 from msgspec import Struct
 
 from canary.events import Canary, CanaryName, End, Labels, Route
-from canary.judge.ledger.sessions import Presence
+from canary.judge.ledger.presence import Presence
 
 
 class Receivers(Struct, eq=False):
@@ -32,7 +32,7 @@ class LabelledRoutes(Struct, eq=False):
     """The labels of all deliveries of one heartbeat, without its shape.
 
     They hold for all heartbeats that the same node accepts, until a session of the shard begins, ends or
-    reaches the age at which its label changes from `new` to `old` (`sessions.OLD_S`).
+    reaches the age at which its label changes from `new` to `old` (`presence.OLD_S`).
     """
 
     sender_end: End

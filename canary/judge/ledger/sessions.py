@@ -1,9 +1,6 @@
-"""The sessions of the canaries: which node each canary is connected to, and whether its session held.
+"""Follows the sessions of all canaries, and reports a trial for each canary in each period.
 
-`Presence` is the state of one canary. `Sessions` updates all of them, and reports a *trial*, the result of
-one test, for each in each period. Neither uses heartbeats. The type `End` has nothing to do with the end of a
-session: it is one end of a route, a canary with its node and build. A time of inf or -inf means that the
-event has not happened.
+Each canary has a `Presence` with the state of its session; read `presence.py` first. No heartbeat is used.
 
 | in a period, the canary                            | its trial                                        |
 | -------------------------------------------------- | ------------------------------------------------ |
@@ -13,17 +10,11 @@ event has not happened.
 | has lost its session in another way                | fails                                            |
 | still has no session                               | none, and fails once that has lasted too long    |
 | was disturbed by a stall or a bug of the agent     | none                                             |
-
-A `Detached` reports a lost session or a failed attempt to connect. It `is_orderly` if the chat has closed the
-session properly, is a `violation` if the chat broke its protocol, and a `bug` if the agent is at fault.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from itertools import chain
 from math import inf
-
-from msgspec import Struct
 
 from canary.events import (
     UNKNOWN,
@@ -34,16 +25,14 @@ from canary.events import (
     End,
     Kind,
     Labels,
-    Route,
-    Shape,
     Stalled,
     Trial,
 )
 from canary.judge.batches import Successes, flat
+from canary.judge.ledger.presence import NO_SHAPE as NO_SHAPE  # released in this module
+from canary.judge.ledger.presence import OLD_S as OLD_S
+from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.rollouts import Rollouts
-
-OLD_S = 60.0
-"""Age from which a session is labelled `old`."""
 
 AFTERMATH_S = 10.0
 """For this long after a stall of the agent no session is judged.
@@ -51,122 +40,6 @@ AFTERMATH_S = 10.0
 A session that ends so soon may have died of the stall, because the shard got no ping. A session that is still
 there gets no trial either. Its successes would make the detector count periods in which no heartbeat was
 measured, and report that against the shard."""
-
-NO_SHAPE = Shape()
-
-
-class Presence(Struct, eq=False):
-    """A canary, with the state of its session.
-
-    Three fields describe where it is:
-
-        field     with a session   without one                      labels
-        here      its node         `nowhere`                        its heartbeats and calls
-        end       its node         the node that it cannot reach    the trials of its session
-        nowhere   the node that is known without a session, if any, on an unknown build
-    """
-
-    canary: Canary
-    route: Route
-    """From the canary to itself."""
-
-    nowhere: End
-    here: End
-    end: End
-
-    # Its session, or the time without one.
-    session: Attached | None = None
-    old_from: float = inf
-    """For a heartbeat that is sent at this time or later, the session is labelled `old`."""
-    attached_since: float = inf
-    """The canary has had a session without a gap since then. A renewal is no gap."""
-    alive_at: float = -inf
-    """Time of the last sign of life."""
-    absent_since: float = inf
-    """When the canary last lost its session, or else when the first period began."""
-    absent_before_s: float = 0.0
-    """How long the canary was seen to be without a session before the latest fault of the agent."""
-    detached: Detached | None = None
-    """The latest reason why a session ended or did not begin."""
-
-    # What decides the trial of the current period.
-    ended: Detached | None = None
-    """Why a session ended in the current period. A protocol violation takes precedence over an ordinary end,
-    and that over a bug of the agent."""
-    ended_on: End | None = None
-    """Where that was. By the end of the period the canary may be on another node or build."""
-    has_missed: bool = False
-    """True if the end of its last session has cost the canary a heartbeat. The ledger sets it."""
-
-    @classmethod
-    def of(cls, canary: Canary) -> "Presence":
-        nowhere = End(canary.region, canary.node or UNKNOWN, UNKNOWN, canary.name)
-        return cls(canary, Route(canary.name, canary.name), nowhere, nowhere, nowhere)
-
-    def attach(self, session: Attached) -> None:
-        """Record a new session. If it replaces one that is still open, that does not count as lost."""
-        if self.session is None:
-            self.attached_since = session.at
-            self.absent_before_s = 0.0
-        self.session = session
-        self.old_from = session.at + OLD_S
-        self.here = self.end = End(self.canary.region, session.node, session.build, self.canary.name)
-        is_node_from_dns = bool(self.canary.entry)
-        if is_node_from_dns:  # the configuration does not name it
-            self.nowhere = End(self.canary.region, session.node, UNKNOWN, self.canary.name)
-        self.alive_at = max(session.at, self.alive_at)
-
-    def labels(self, sender: End, sent_at: float) -> Labels:
-        """Return the labels of a heartbeat to this canary, without its shape.
-
-        `sender` has the node that accepted it.
-        """
-        age = "old" if sent_at >= self.old_from else "new"
-        return Labels(self.canary.shard, sender, self.here, NO_SHAPE, age)
-
-    @property
-    def has_lost_session(self) -> bool:
-        return self.session is None and self.attached_since < inf
-
-    @property
-    def bug(self) -> str:
-        """The text of a bug of the agent that prevents this canary from connecting, or an empty string."""
-        if self.session is None and self.detached and self.detached.bug:
-            return self.detached.reason
-        return ""
-
-    def detach(self, fact: Detached) -> None:
-        """Record that the canary lost its session, or could not connect.
-
-        A protocol violation by the shard counts as a failure even if no session was open.
-        """
-        if self.session is not None or self.bug:  # the time without a session because of a bug does not count
-            self.absent_since = fact.at
-        self.detached = fact
-        if self._is_reason_of_period(fact):
-            self.ended = fact
-            self.ended_on = self.end if self.session else None
-        if self.session is not None:
-            self.session = None
-            self.has_missed = False
-            self.here = self.nowhere
-            self.old_from = inf
-        if fact.node and fact.node != self.end.node:  # with nodes from DNS, the canary has tried another one
-            self.nowhere = End(self.canary.region, fact.node, UNKNOWN, self.canary.name)
-            self.here = self.end = self.nowhere
-        elif fact.attempt and self.canary.is_balanced:
-            self.end = self.nowhere  # the load balancer may have chosen any node
-
-    def _is_reason_of_period(self, fact: Detached) -> bool:
-        """Return True if `fact` must become `ended`, the one reason that is reported for this period."""
-        if self.session is None and not fact.violation:
-            return False  # only an attempt has failed
-        if self.ended is None:
-            return True
-        if self.ended.violation:
-            return False  # the first violation of a period stays
-        # A bug of the agent or an orderly close may fail no trial, so it must not hide the earlier end.
-        return not (fact.bug or fact.is_orderly)
 
 
 class Sessions:
@@ -192,20 +65,19 @@ class Sessions:
         self.changes = Counter[str]()
         """By shard: how often a session began or ended. While it stays the same, so do the labels of all its
         canaries."""
-        self._by_period: dict[float, dict[str, list[Presence]]] = {}
-        """The canaries by the length of their period, and by shard."""
+        self._shards_by_period: dict[float, list[str]] = {}
+        """By the length of their period."""
         self._serving: dict[str, list[Presence]] = {}
-        """The same lists by shard alone. A *reserve* canary, which covers a further node, is in them only
-        from its `Attached` or `Detached` until `withdraw`."""
+        """The canaries that get trials, by shard. A reserve canary is among them only from its first
+        `Attached` or `Detached` until `withdraw`."""
         for presence in self.presences.values():
-            shard = presence.canary.shard
-            by_shard = self._by_period.setdefault(own_periods_s.get(shard, period_s), {})
-            self._serving[shard] = by_shard.setdefault(shard, [])
+            serving = self._serving.setdefault(presence.canary.shard, [])
             if not presence.canary.is_reserve:
-                self._serving[shard].append(presence)
+                serving.append(presence)
+        for shard in self._serving:
+            self._shards_by_period.setdefault(own_periods_s.get(shard, period_s), []).append(shard)
         self._last_successes: dict[str, Successes] = {}
-        """The results of the last period in each shard where all canaries had a session, and none has changed
-        since."""
+        """A cache. By shard, the last trials, if all succeeded and no session has changed since."""
         self.period_ends_at = inf
         self.stalled_at = -inf
         self._ends_at: dict[float, float] = {}
@@ -213,6 +85,8 @@ class Sessions:
         self._down_s = down_s
         self.rollouts = defaultdict[str, Rollouts](Rollouts)
         """By shard."""
+
+    # --- facts
 
     def observe(self, fact: Attached | Detached | Stalled) -> None:
         if isinstance(fact, Stalled):
@@ -270,14 +144,6 @@ class Sessions:
         if self.rollouts[canary.shard].explains(canary.name, session.node, fact.at, session.build):
             presence.ended = ended_before  # so this end fails no trial
 
-    def start_periods(self, at: float) -> None:
-        """Start the first period, unless it has begun."""
-        if self.period_ends_at == inf:
-            self._ends_at = {period_s: at + period_s for period_s in self._by_period}
-            self.period_ends_at = min(self._ends_at.values(), default=inf)
-            for presence in self.presences.values():
-                presence.absent_since = at
-
     def _keep_absence(self, presence: Presence, fault_at: float) -> None:
         """Add the time without a session up to a fault of the agent to `absent_before_s`.
 
@@ -290,6 +156,16 @@ class Sessions:
         if presence.session is None and not presence.bug:
             seen_from = max(presence.absent_since, self.stalled_at + AFTERMATH_S)
             presence.absent_before_s += max(fault_at - seen_from, 0.0)
+
+    # --- trials
+
+    def start_periods(self, at: float) -> None:
+        """Start the first period, unless it has begun."""
+        if self.period_ends_at == inf:
+            self._ends_at = {period_s: at + period_s for period_s in self._shards_by_period}
+            self.period_ends_at = min(self._ends_at.values(), default=inf)
+            for presence in self.presences.values():
+                presence.absent_since = at
 
     def advance(self, now: float) -> list[Trial]:
         """As `advance_all`, with a separate trial for each success in place of a batch (`Successes`)."""
@@ -308,24 +184,24 @@ class Sessions:
                 while due_at + period_s <= now:
                     due_at += period_s
                 self._ends_at[period_s] = due_at + period_s
-                trials += self._end_period(self._by_period[period_s], due_at, now)
+                trials += self._end_period(self._shards_by_period[period_s], due_at, now)
         self.period_ends_at = min(self._ends_at.values(), default=inf)
         return trials
 
-    def _end_period(
-        self, shards: Mapping[str, list[Presence]], due_at: float, now: float
-    ) -> list[Trial | Successes]:
+    def _end_period(self, shards: list[str], due_at: float, now: float) -> list[Trial | Successes]:
         if due_at <= self.stalled_at + AFTERMATH_S:
-            for presence in chain.from_iterable(shards.values()):
-                presence.ended = None
+            for shard in shards:
+                for presence in self._serving[shard]:
+                    presence.ended = None
             return []
         failures: list[Trial] = []
         successes: list[Successes] = []
-        for shard, presences in shards.items():
+        for shard in shards:
             last = self._last_successes.get(shard)
             if last is not None:
                 successes.append(Successes(Aspect.SESSION, due_at, now, None, last.routes, last.labels))
                 continue
+            presences = self._serving[shard]
             lasted, failed = self._judge_shard(presences, due_at, now)
             failures += failed
             if lasted:

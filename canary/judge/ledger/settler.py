@@ -5,9 +5,10 @@ closed    all routes of the heartbeat are settled, and its record is reported
 finished  its lookups are over too. Only a late or duplicate arrival can still change it
 """
 
-from canary.judge.ledger.entry import LedgerEntry, RouteState
+from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.entry_table import EntryTable
 from canary.judge.ledger.reports import HeartbeatReports
+from canary.judge.ledger.route_state import RouteState
 from canary.judge.ledger.verdicts import judge
 
 

@@ -13,9 +13,10 @@ from collections.abc import Collection, Mapping
 from math import inf
 
 from canary.events import CanaryName, Detached, HeartbeatId, Live, Verdict
-from canary.judge.ledger.entry import LedgerEntry, RouteState
+from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reports import HeartbeatReports
-from canary.judge.ledger.sessions import Presence
+from canary.judge.ledger.route_state import RouteState
 
 SHARD_EXCUSES = (Verdict.DETACHED, Verdict.UNACKED)
 """Excuses whose cause is the shard or the connection to it."""

@@ -12,7 +12,8 @@ In each function, the first condition that fits decides. docs/contributing/desig
 
 from canary.events import Oracle, Verdict
 from canary.judge.batches import IN_TIME
-from canary.judge.ledger.entry import LedgerEntry, RouteState
+from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger.route_state import RouteState
 
 
 def judge(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str] | None:

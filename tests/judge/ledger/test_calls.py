@@ -17,7 +17,7 @@ from canary.events import (
     Tried,
 )
 from canary.judge.ledger.calls import CallJudge
-from canary.judge.ledger.sessions import Presence
+from canary.judge.ledger.presence import Presence
 
 ONE, TWO = CanaryName("one"), CanaryName("two")
 """The first is connected to a named node, the second to a load balancer."""
