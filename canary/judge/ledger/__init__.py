@@ -15,7 +15,8 @@ findings, and neither blocks or reads a clock.
     verdicts.py, settler.py    which verdict a route gets, and when
     reports.py                 the findings about a heartbeat
     sessions.py, rollouts.py   the trials of sessions
-    calls.py                   the trials of new connections and reads, with call_series.py and reached.py
+    calls.py                   the trials of new connections and reads, with call_series.py, call_places.py,
+                               reached.py and failing_reads.py
     send_places.py             the node at which the trial of a send counts
     round_trips.py             the network's round trip, for the record of a heartbeat
     remote.py                  which heartbeats other agents have sent, with remote_clock.py and

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from canary.events import UNKNOWN, End, Tried
 from canary.events.fleet_memory import Refusals
-from canary.judge.ledger.reached import FailureRow, ReachedNodes
+from canary.judge.ledger.reached import IN_A_ROW, FailureStreak, ReachedNodes
 from canary.judge.timeline.restarts import DRAINING
 
 REFUSING = 1.5
@@ -40,7 +40,7 @@ class CallSeries:
     """The time of the last failure in that burst."""
     reached: ReachedNodes = field(default_factory=ReachedNodes)
     """Behind a load balancer: which nodes accept and refuse these calls."""
-    row: FailureRow = field(default_factory=FailureRow)
+    streak: FailureStreak = field(default_factory=FailureStreak)
     """The latest failures in a row, held or not. The end of a session or a stall empties it."""
     kept_until: float = -inf
     """The series is forgotten after this time, unless it holds calls."""
@@ -48,7 +48,12 @@ class CallSeries:
     @property
     def has_outlasted_drain(self) -> bool:
         """True if the calls have failed in a row for longer than a node may drain."""
-        return self.row.last_at > self.row.first_at + DRAINING * self.down_s
+        return self.streak.last_at > self.streak.first_at + DRAINING * self.down_s
+
+    @property
+    def continues_earlier_runs(self) -> bool:
+        """True if the streak has outlasted a drain, and earlier runs have seen many failures of it."""
+        return self.streak.earlier >= IN_A_ROW and self.has_outlasted_drain
 
     def is_by_refusing_node(self, held: HeldCall) -> bool:
         """Return True for a failure at a node that refuses calls for longer than a drain explains."""
@@ -68,7 +73,7 @@ class RefusalMemory:
     """Carries the refusals to connect from one run of the agent to the next.
 
     `stored` is `FleetMemory.refusals`, and is updated in place. It has them by shard and node. The node
-    UNKNOWN stands for `CallSeries.row`, which counts the failures at all nodes. `wall_offset_s` is the Unix
+    UNKNOWN stands for `CallSeries.streak`, which counts the failures at all nodes. `wall_offset_s` is the Unix
     time minus the monotonic time.
     """
 
@@ -87,7 +92,7 @@ class RefusalMemory:
             for node, refusals in by_node.items():
                 first_at = refusals.first_wall - self._wall_offset_s
                 if node == UNKNOWN:
-                    series.row = FailureRow(first_at, earlier=refusals.number)
+                    series.streak = FailureStreak(first_at, earlier=refusals.number)
                 else:
                     series.reached.resume(node, first_at, refusals.number)
         self.earlier = {}
@@ -96,13 +101,16 @@ class RefusalMemory:
     def store(self, shard: str, series: CallSeries, now: float) -> None:
         """Keep the present refusals of a shard for the next run."""
         by_node = series.reached.refusing()
-        row = series.row
-        may_go_on = bool(series.held) or now < row.last_at + series.down_s
-        if row.number and may_go_on:
-            by_node[UNKNOWN] = row.first_at, row.earlier + row.number
-        self._stored.pop(shard, None)
+        streak = series.streak
+        may_go_on = bool(series.held) or now < streak.last_at + series.down_s
+        if streak.number and may_go_on:
+            by_node[UNKNOWN] = streak.first_at, streak.earlier + streak.number
+        self.forget(shard)
         if by_node:
             self._stored[shard] = {
                 node: Refusals(first_at + self._wall_offset_s, number)
                 for node, (first_at, number) in by_node.items()
             }
+
+    def forget(self, shard: str) -> None:
+        self._stored.pop(shard, None)

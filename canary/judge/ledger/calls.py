@@ -1,8 +1,7 @@
 """Turns the calls that are no heartbeats into trials: new connections, and reads of store and replay.
 
-Such a call (`Tried`) tests one function of a node that otherwise works. A node that restarts first *drains*:
-it refuses calls for a while, and then ends its sessions. Two rules keep that and short disturbances from
-paging. `down_s` is the setting `session_down`, usually 10 s.
+A node that restarts first *drains*: it refuses such calls (`Tried`) for a while, and then ends its sessions.
+Two rules keep that and short disturbances from paging. `down_s` is the setting `session_down`, usually 10 s.
 
 *   A failure is *held*: for `down_s` if it is a read, and three times as long if it is an attempt to connect.
     It counts only if the canary's session outlasts it. If the session ends or is silent, the node or the way
@@ -10,22 +9,15 @@ paging. `down_s` is the setting `session_down`, usually 10 s.
 *   Failures that follow each other within `down_s` are a *burst*. Those in its first `down_s` seconds count
     once, because one disturbance fails all calls that it meets.
 
-A failure is not held any longer once no drain can explain it:
-
-*   Attempts to connect have kept failing for the whole wait, and no session has ended. The next run of the
-    agent continues that time, so that short scheduled runs can page too.
-*   A named node behind a load balancer has refused calls for `REFUSING` times `down_s` (`call_series.py`).
-    A load balancer would have stopped using a node that drains.
-
 For example, a read fails at 0 s and is held. If the session ends at 8 s, a restart may explain both, and the
 read is discarded. Otherwise it becomes a failed trial at 10 s, if the session has received data since 0 s.
 
-An *oracle* is what a read asks: the store or the replay. A `CallSeries` has the state for one aspect of one
-shard. These parts of it are used here:
+The wait ends early once no drain can explain the failure:
 
-    held      the held failures, and the successes behind them, so that the trials keep their order
-    row       the latest failures in a row, at any node. `row.earlier` counts those of earlier runs
-    reached   behind a load balancer, which nodes accept and which refuse calls
+*   Attempts to connect have failed in a *streak* for longer than the wait, and no session has ended. The next
+    run of the agent continues the streak, so that short scheduled runs can page too.
+*   The node is *refusing*: it is behind a load balancer, and has refused calls for `REFUSING` times `down_s`.
+    A load balancer would have stopped using a node that drains.
 
 To judge a further kind of call, give it an `Aspect`, a `Kind` with a weight, and an entry in `CALL_RULES`.
 """
@@ -38,23 +30,21 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import (
-    ORACLE_TEXTS,
-    UNKNOWN,
     Aspect,
     CanaryName,
     Detached,
-    End,
     Kind,
     Labels,
-    Oracle,
     Stalled,
     Trial,
     Tried,
 )
 from canary.events.fleet_memory import Refusals
+from canary.judge.ledger.call_places import CallPlaces
 from canary.judge.ledger.call_series import CallSeries, HeldCall, RefusalMemory
+from canary.judge.ledger.failing_reads import FailingReads
 from canary.judge.ledger.presence import Presence
-from canary.judge.ledger.reached import IN_A_ROW, FailureRow, answering_node
+from canary.judge.ledger.reached import FailureStreak
 from canary.judge.timeline.restarts import DRAINING
 
 
@@ -92,9 +82,9 @@ class CallJudge:
         self._presences = presences
         self._down_s = down_s
         self._series: dict[tuple[str, Aspect], CallSeries] = {}
-        """By shard and aspect. Only those with a recent failure are kept."""
-        self._unread: dict[tuple[CanaryName, Oracle], float] = {}
-        """The canaries and oracles whose last read failed, and when."""
+        """The recent calls by shard and aspect, which is connect or read. Only kept after a failure."""
+        self._places = CallPlaces(presences)
+        self._failing_reads = FailingReads()
         self._stalled_at = -inf
         self._memory = RefusalMemory({}, wall_offset_s=0.0)
 
@@ -111,6 +101,8 @@ class CallJudge:
         """Continue the refusals of the run before as series of this run."""
         for shard, series in self._memory.take_earlier(self._down_s, kept_until=now + GAP_MAX_S).items():
             self._series[shard, Aspect.CONNECT] = series
+
+    # --- facts
 
     def observe(self, call: Tried) -> list[Trial]:
         """Process a call. A success is a trial at once, unless it must wait behind a held failure."""
@@ -131,10 +123,10 @@ class CallJudge:
         if presence.session is None or call.began_at <= unwatched_until:
             return
         if call.oracle is not None:
-            self._unread[call.canary, call.oracle] = call.at
-        held = HeldCall(call, self._end_of(call, presence))
+            self._failing_reads.note_failure(call.canary, call.oracle, call.at)
+        held = HeldCall(call, self._places.end_of(call, presence))
         series = self._series.setdefault((presence.canary.shard, call.aspect), CallSeries(self._down_s))
-        series.row = series.row.after(call, self._down_s)
+        series.streak = series.streak.after(call, self._down_s)
         series.kept_until = call.at + max(self._down_s, GAP_MAX_S)
         if presence.canary.is_balanced:
             series.reached.observe(call, held.end.node)
@@ -142,11 +134,10 @@ class CallJudge:
 
     def _observe_success(self, call: Tried, presence: Presence) -> list[Trial]:
         if call.oracle is not None:
-            self._unread.pop((call.canary, call.oracle), None)
-            failed_at = max(self._unread.get((call.canary, oracle), -inf) for oracle in Oracle)
-            if call.at < failed_at + GAP_MAX_S:
+            self._failing_reads.note_success(call.canary, call.oracle)
+            if call.at < self._failing_reads.last_failure_at(call.canary) + GAP_MAX_S:
                 return []  # its other oracle still fails: a working replay shows no repair of the store
-        held = HeldCall(call, self._end_of(call, presence))
+        held = HeldCall(call, self._places.end_of(call, presence))
         series = self._series.get((presence.canary.shard, call.aspect))
         if series is None:
             return [self._trial(held)]
@@ -159,41 +150,27 @@ class CallJudge:
             return []
         return [self._trial(held)]
 
-    def _end_of(self, call: Tried, presence: Presence) -> End:
-        """Return where a call was answered. A load balancer may choose another node than for the session."""
-        if not presence.canary.is_balanced:
-            return presence.here
-        builds = self._builds(presence.canary.shard)
-        node = answering_node(call, builds)
-        return End(presence.canary.region, node, builds.get(node, UNKNOWN), call.canary)
-
-    def _builds(self, shard: str) -> dict[str, str]:
-        """Return the build of each named node that has a session."""
-        builds = {}
-        for presence in self._presences.values():
-            if presence.canary.shard == shard and presence.session and presence.here.node != UNKNOWN:
-                builds[presence.here.node] = presence.here.build
-        return builds
-
     def excuse(self, fact: Detached | Stalled) -> None:
         """Discard the held failures that the end of a session, or a stall of the agent, explains."""
         if isinstance(fact, Stalled):
             self._stalled_at = max(self._stalled_at, fact.at)
         for (shard, _), series in self._series.items():
             series.held = deque(held for held in series.held if not _excuses(fact, held.call))
-            if self._ends_row(fact, shard):
-                series.row = FailureRow()
+            if self._ends_streak(fact, shard):
+                series.streak = FailureStreak()
 
-    def _ends_row(self, fact: Detached | Stalled, shard: str) -> bool:
+    def _ends_streak(self, fact: Detached | Stalled, shard: str) -> bool:
         """Return True for a stall, and for the end of a session on this shard.
 
-        Either may explain the failures so far, so later ones do not continue their row.
+        Either may explain the failures so far, so later ones do not continue their streak.
         """
         if isinstance(fact, Stalled):
             return True
         presence = self._presences.get(fact.canary)
         # A `Detached` with an `attempt` is a failed attempt to connect, which has ended no session.
         return fact.attempt is None and presence is not None and presence.canary.shard == shard
+
+    # --- the end of the wait
 
     def advance(self, now: float) -> list[Trial]:
         """Return the trials whose wait is over, and store the refusals for the next run."""
@@ -204,17 +181,16 @@ class CallJudge:
             trials += self._release(shard, series, now)
             if not series.held and now > series.kept_until:
                 del self._series[shard, aspect]
-                series = CallSeries(self._down_s)  # so that nothing stays stored
-            if aspect is Aspect.CONNECT:
+                if aspect is Aspect.CONNECT:
+                    self._memory.forget(shard)
+            elif aspect is Aspect.CONNECT:
                 self._memory.store(shard, series, now)
         return trials
 
     def _release(self, shard: str, series: CallSeries, now: float) -> list[Trial]:
         """Return the trials of the held calls that need not wait any longer, in their order.
 
-        A failure that must wait blocks the calls behind it, because trials keep their order. But it is still
-        in doubt, and must not delay a certain failure: one at a refusing node. So it is discarded if such a
-        failure is behind it.
+        So a failure that must wait blocks the calls behind it.
         """
         trials = []
         while series.held:
@@ -224,62 +200,49 @@ class CallJudge:
                 break
             series.held.popleft()
             if must_wait:
-                continue
+                continue  # discarded: it is in doubt, and would delay the certain failure of a refusing node
             if not held.call.error:
                 trials.append(self._trial(held, now))
-            elif trial := self._failed_trial(held, shard, series, now):
+            elif trial := self._judge_failure(held, shard, series, now):
                 trials.append(trial)
         return trials
-
-    def _failed_trial(self, held: HeldCall, shard: str, series: CallSeries, now: float) -> Trial | None:
-        """Return the trial of a failure that has waited, or None if it does not count.
-
-        The first case that fits decides:
-
-            its node keeps refusing calls             it counts
-            its session has received no data since    it does not count
-            it continues a long row of earlier runs   it counts
-            it only repeats the first of its burst    it does not count
-            any other                                 it counts
-
-        Except in the second case, the failure is also added to the burst. The trial is marked `is_persistent`
-        if chance cannot explain so many failures in a row. The detector then weighs it like a protocol
-        violation.
-        """
-        is_by_refusing_node = series.is_by_refusing_node(held)
-        if not (is_by_refusing_node or self._has_session_outlasted(held)):
-            return None
-        # An earlier run has seen many failures in a row already, so this one is no brief disturbance.
-        spans_runs = series.row.earlier >= IN_A_ROW and series.has_outlasted_drain
-        is_repeat = series.add_to_burst(held.call)
-        if is_repeat and not (is_by_refusing_node or spans_runs):
-            return None
-        is_persistent = spans_runs or (is_by_refusing_node and series.reached.is_persistent(held.end.node))
-        trial = self._trial(self._with_likely_node(held, shard, series), now)
-        return replace(trial, is_persistent=is_persistent)
 
     def _must_wait(self, held: HeldCall, series: CallSeries, now: float) -> bool:
         """Return True if a restart may still turn out to explain this call."""
         call = held.call
         wait_s = CALL_RULES[call.aspect].outlast * self._down_s
-        if not call.error or call.at <= now - wait_s or series.is_by_refusing_node(held):
+        has_waited = call.at <= now - wait_s
+        if not call.error or has_waited or series.is_by_refusing_node(held):
             return False
         if call.aspect is Aspect.CONNECT and series.has_outlasted_drain:
             # The earlier failures have used up the wait. This one only needs a sign of life from its session.
             return not self._has_session_outlasted(held)
         return True
 
+    def _judge_failure(self, held: HeldCall, shard: str, series: CallSeries, now: float) -> Trial | None:
+        """Add a failure that has waited to its burst. Return its trial, or None if it does not count.
+
+        The trial is marked `is_persistent` if chance cannot explain so many failures in a row. The detector
+        then weighs it like a protocol violation.
+        """
+        is_by_refusing_node = series.is_by_refusing_node(held)
+        if not is_by_refusing_node and not self._has_session_outlasted(held):
+            return None  # the trials of the session report it, so it joins no burst
+        is_repeat = series.add_to_burst(held.call)
+        if series.continues_earlier_runs:
+            is_persistent = True
+        elif is_by_refusing_node:
+            is_persistent = series.reached.is_persistent(held.end.node)
+        elif is_repeat:
+            return None
+        else:
+            is_persistent = False
+        trial = self._trial(self._places.with_likely_node(held, shard, series.reached), now)
+        return replace(trial, is_persistent=is_persistent)
+
     def _has_session_outlasted(self, held: HeldCall) -> bool:
         """Return True if the canary's session has received data since the call failed."""
         return self._presences[held.call.canary].alive_at > held.call.at
-
-    def _with_likely_node(self, failure: HeldCall, shard: str, series: CallSeries) -> HeldCall:
-        """Assign a failure that no node has answered to the node that no new connection reaches."""
-        if failure.end.node != UNKNOWN or failure.call.aspect is Aspect.READ:  # reads reuse their connections
-            return failure
-        builds = self._builds(shard)
-        node = series.reached.unreached(builds.keys(), failure.call.began_at)
-        return HeldCall(failure.call, replace(failure.end, node=node, build=builds.get(node, UNKNOWN)))
 
     def _trial(self, held: HeldCall, now: float = -inf) -> Trial:
         call = held.call
@@ -296,19 +259,9 @@ class CallJudge:
             max(call.at, now),
             labels,
             None,
-            self._reason(call),
+            self._failing_reads.reason(call),
             is_slow=is_slow,
         )
-
-    def _reason(self, call: Tried) -> str:
-        """Return the error of a call. That of a read begins with all oracles that fail for its canary."""
-        if not call.error or call.oracle is None:
-            return call.error
-        failing = [
-            oracle for oracle in Oracle if oracle is call.oracle or (call.canary, oracle) in self._unread
-        ]
-        names = " and ".join(ORACLE_TEXTS[oracle] for oracle in failing)
-        return f"{names}: {call.error}"
 
 
 def _excuses(fact: Detached | Stalled, call: Tried) -> bool:

@@ -3,7 +3,7 @@
 `calls.py` uses this to decide whether a failed call counts, and at which node. A call that fails without an
 answer names no node. But if new connections keep reaching the nodes a and b, and never c, it was probably c.
 
-A *row* is a series of consecutive failed calls. An *earlier run* is one before the agent was restarted.
+An *earlier run* is one before the agent was restarted.
 """
 
 from collections import Counter
@@ -37,7 +37,7 @@ def answering_node(call: Tried, known: Container[str]) -> str:
     return call.node
 
 
-class FailureRow(NamedTuple):
+class FailureStreak(NamedTuple):
     """Failed calls to one shard that have followed each other closely, at whichever nodes."""
 
     first_at: float = inf
@@ -46,11 +46,11 @@ class FailureRow(NamedTuple):
     earlier: int = 0
     """The failures in earlier runs of the agent. `number` has only those of this run."""
 
-    def after(self, failure: Tried, gap_s: float) -> "FailureRow":
-        """Return the row with a further failure. One that begins over `gap_s` later begins a new row."""
+    def after(self, failure: Tried, gap_s: float) -> "FailureStreak":
+        """Return the streak with a further failure. One that begins over `gap_s` later begins a new one."""
         if self.number and failure.began_at > self.last_at + gap_s:
-            return FailureRow(failure.at, failure.at, 1)
-        return FailureRow(min(self.first_at, failure.at), failure.at, self.number + 1, self.earlier)
+            return FailureStreak(failure.at, failure.at, 1)
+        return FailureStreak(min(self.first_at, failure.at), failure.at, self.number + 1, self.earlier)
 
 
 class _Refusals(NamedTuple):
@@ -90,7 +90,11 @@ class ReachedNodes:
 
     def refusing(self) -> dict[str, tuple[float, int]]:
         """Return the nodes whose last answer in this run was a refusal, with the arguments of `resume`."""
-        return {node: (row.first_at, row.number) for node, row in self._refused.items() if row.last_at > -inf}
+        return {
+            node: (refusals.first_at, refusals.number)
+            for node, refusals in self._refused.items()
+            if refusals.last_at > -inf
+        }
 
     def is_refusing(self, node: str, longer_than_s: float) -> bool:
         """Return True if the last answer of this node was a refusal, and any node has refused for so long.
@@ -100,7 +104,7 @@ class ReachedNodes:
         """
         if node not in self._refused:
             return False
-        return any(row.last_at - row.first_at > longer_than_s for row in self._refused.values())
+        return any(each.last_at - each.first_at > longer_than_s for each in self._refused.values())
 
     def is_persistent(self, node: str) -> bool:
         """Return True if a node that `is_refusing` has done so `IN_A_ROW` times."""
