@@ -31,6 +31,7 @@ from canary.events import (
     Looked,
     Received,
 )
+from canary.judge.batches import NO_FLAGS as NO_FLAGS  # released in this module
 from canary.judge.batches import Arrivals, Completed, with_shape
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, HeartbeatLookups
 from canary.judge.ledger.presence import Presence
