@@ -73,8 +73,8 @@ class RefusalMemory:
     """Carries the refusals to connect from one run of the agent to the next.
 
     `stored` is `FleetMemory.refusals`, and is updated in place. It has them by shard and node. The node
-    UNKNOWN stands for `CallSeries.streak`, which counts the failures at all nodes. `wall_offset_s` is the Unix
-    time minus the monotonic time.
+    UNKNOWN stands for `CallSeries.streak`, which counts the failures at all nodes. `wall_offset_s` is the
+    Unix time minus the monotonic time.
     """
 
     def __init__(self, stored: dict[str, dict[str, Refusals]], wall_offset_s: float) -> None:

@@ -66,7 +66,7 @@ KNOWN_MAX = 8192
 """Heartbeats that are remembered, so that none is expected twice: more than the ledger remembers."""
 
 HELD_MAX = 1024
-"""The most heartbeats in `_held`, and in `_maybe_old`. Both hold those that may still be expected later."""
+"""The most heartbeats in `_early_arrivals`, and in `_maybe_old`. These may still be expected later."""
 
 GAP_MAX = 12
 """The most heartbeats between two known ones that are searched for."""
@@ -130,9 +130,9 @@ class RemoteSenders:
         self._maybe_old: dict[HeartbeatId, None] = {}
         """Those of `_known` that were never expected, because `_may_be_old`. If one of them arrives live, it
         was not old. It then leaves both sets, and is discovered again."""
-        self._held: dict[HeartbeatId, list[Received]] = {}
+        self._early_arrivals: dict[HeartbeatId, list[Received]] = {}
         """The arrivals of heartbeats that are not known yet."""
-        self._waiting: dict[HeartbeatId, _AssumedNode] = {}
+        self._assumed_nodes: dict[HeartbeatId, _AssumedNode] = {}
         """The expected heartbeats whose accepting node was not reported yet."""
         self._builds: dict[str, str] = {}
         """The build of each node, by the sessions of this agent. The node with the oldest session is
@@ -177,9 +177,9 @@ class RemoteSenders:
         if now < self._wake_at:
             return []
         findings: list[RemoteFinding] = []
-        for heartbeat_id, assumed in list(self._waiting.items()):
+        for heartbeat_id, assumed in list(self._assumed_nodes.items()):
             if assumed.until_at <= now:
-                del self._waiting[heartbeat_id]
+                del self._assumed_nodes[heartbeat_id]
                 findings.append(Acked(heartbeat_id, now, assumed.node, assumed.build))
         if not self._is_closed:
             for shard in self._shards.values():
@@ -204,7 +204,7 @@ class RemoteSenders:
         ]
 
     def _next_wake_at(self) -> float:
-        times = [assumed.until_at for assumed in self._waiting.values()]
+        times = [assumed.until_at for assumed in self._assumed_nodes.values()]
         if not self._is_closed:
             times += [shard.search_at() for shard in self._shards.values()]
         return min(times, default=inf)
@@ -234,8 +234,9 @@ class RemoteSenders:
         Its `Discovered` may still come. A copy whose text was altered on its way causes none. The heartbeat
         may then become known through an intact copy, a search, or the report in a later one.
         """
-        put_bounded(self._held, fact.heartbeat, self._held.get(fact.heartbeat, []), HELD_MAX)
-        self._held[fact.heartbeat].append(fact)
+        arrivals = self._early_arrivals.get(fact.heartbeat, [])
+        arrivals.append(fact)
+        put_bounded(self._early_arrivals, fact.heartbeat, arrivals, HELD_MAX)
 
     def _remember(self, heartbeat: HeartbeatId) -> None:
         put_bounded(self._known, heartbeat, None, KNOWN_MAX)
@@ -255,10 +256,12 @@ class RemoteSenders:
         # The estimated due time, the latest possible one, and the error of the estimate (None: unknown).
         due_at, latest_at, error_s = clock.convert(found)
         is_clock_unknown = error_s is None and not clock.has_arrival  # `due_at` may then be far too late
-        if is_clock_unknown and self._may_be_old(sender, epoch, found):
-            self._remember(found.heartbeat)
-            put_bounded(self._maybe_old, found.heartbeat, None, HELD_MAX)
-            return
+        if is_clock_unknown:
+            sender.note_search(epoch, found.at)
+            if self._may_be_old(sender, found):
+                self._remember(found.heartbeat)
+                put_bounded(self._maybe_old, found.heartbeat, None, HELD_MAX)
+                return
         report = found.report or SenderReport()  # older versions send none
         heartbeat = sender.heartbeat(found.heartbeat, found.seq, due_at, found.due_wall)
         # It became known at `found.at`. It was sent `lag_s` after it was due, so `sent_at` is the latest time
@@ -277,14 +280,15 @@ class RemoteSenders:
             sender.next_due_at = due_at + found.period_s
             sender.is_away = False
 
-    def _may_be_old(self, sender: FollowedSender, epoch: str, found: Discovered) -> bool:
+    def _may_be_old(self, sender: FollowedSender, found: Discovered) -> bool:
         """Return True if a heartbeat from the store may have been sent before this agent started.
 
         It must then not be expected, because it would count as missing at every receiver. The offset of its
         run is not known, so its due time does not show its age. Only the first search that finds heartbeats
         of a run can find old ones. A heartbeat that only a later search finds counts as new.
         """
-        if not sender.is_first_search(epoch, found.at):
+        is_first_search = found.at == sender.first_found_at
+        if not is_first_search:
             return False
         shard = self._shards[sender.canary.shard]
         has_just_started = found.at < shard.since_at + shard.patience_s
@@ -321,19 +325,19 @@ class RemoteSenders:
         node = node or sender.canary.node or UNKNOWN
         build = build or self._builds.get(node, UNKNOWN)
         if heartbeat_id in self._known:
-            if is_certain and heartbeat_id in self._waiting:
-                del self._waiting[heartbeat_id]
+            if is_certain and heartbeat_id in self._assumed_nodes:
+                del self._assumed_nodes[heartbeat_id]
                 yield Acked(heartbeat_id, at, node, build)
             return
         self._remember(heartbeat_id)
-        held = self._held.pop(heartbeat_id, ())
+        held = self._early_arrivals.pop(heartbeat_id, ())
         if sent.heartbeat.due_at < self._shards[sender.canary.shard].since_at:
             return  # no receiver of this agent had a session yet
         yield sent
         if is_certain:
             yield Acked(heartbeat_id, at, node, build)
         else:
-            self._waiting[heartbeat_id] = _AssumedNode(sent.sent_at + NODE_WITHIN_S, node, build)
+            self._assumed_nodes[heartbeat_id] = _AssumedNode(sent.sent_at + NODE_WITHIN_S, node, build)
             self._wake(sent.sent_at + NODE_WITHIN_S)
         yield from held
 
@@ -362,11 +366,9 @@ class RemoteSenders:
                 sender.unclear.pop(heartbeat_id, None)
 
     def _mark_gap_unclear(
-        self, sender: FollowedSender, heartbeat: Heartbeat, reported: int, period_s: float
+        self, sender: FollowedSender, heartbeat: Heartbeat, reported_count: int, period_s: float
     ) -> None:
         """Mark the heartbeats after the sender's `newest` as unclear, up to those that `heartbeat` reports.
-
-        `reported` is how many it reports.
 
         Older versions of canary report nothing about earlier heartbeats, and others only about the last few.
         For example, if `newest` is 10, and 16 reports 15 and 14, then 11 to 13 become unclear.
@@ -374,7 +376,7 @@ class RemoteSenders:
         epoch = epoch_of(heartbeat.id)
         is_same_run = sender.newest.startswith(f"{epoch}.")
         newest_seq = seq_of(sender.newest) if is_same_run else -1
-        for seq in range(max(newest_seq + 1, heartbeat.seq - GAP_MAX), heartbeat.seq - reported):
+        for seq in range(max(newest_seq + 1, heartbeat.seq - GAP_MAX), heartbeat.seq - reported_count):
             due_at = heartbeat.due_at - (heartbeat.seq - seq) * period_s
             self._mark_unclear(sender, HeartbeatId(f"{epoch}.{sender.canary.name}.{seq}"), due_at)
 

@@ -53,11 +53,10 @@ class FollowedSender(Struct, eq=False):
             yield self.next_due_at
         yield from self.unclear.values()
 
-    def is_first_search(self, epoch: str, at: float) -> bool:
-        """Record that the search at `at` has found a heartbeat of a run. Return True if it is the first."""
+    def note_search(self, epoch: str, at: float) -> None:
+        """Record that the search at `at` has found a heartbeat of this run."""
         if self.found_epoch != epoch:
             self.found_epoch, self.first_found_at = epoch, at
-        return at == self.first_found_at
 
     def heartbeat(self, heartbeat_id: HeartbeatId, seq: int, due_at: float, due_wall: float) -> Heartbeat:
         shape = shape_of(self.canary.name, seq, self.channels)
