@@ -15,6 +15,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from math import inf
 
+from msgspec import Struct
+
 from canary.events import (
     ACCEPTED,
     Attached,
@@ -62,6 +64,14 @@ Otherwise it is (number of the period, its length). Shards can have different le
 10 s with a length of 1 s, but at 50 s with one of 5 s."""
 
 
+class _SlotSum(Struct):
+    """The deliveries of one group in the slots that share a `_SumKey`."""
+
+    due_at: float
+    """That of the first slot."""
+    by_way: list[float]
+
+
 class AvailabilityMeter:
     """Counts the deliveries of one run of an agent.
 
@@ -98,7 +108,7 @@ class AvailabilityMeter:
         self._slots = OpenSlots(plans_by_sender, self._remote, since_at)
         self._awaited: dict[HeartbeatId, AwaitedHeartbeat] = {}
         self._refused: set[CanaryName] = set()
-        """The senders whose last heartbeat was refused through no fault of their own."""
+        """The senders that have had a heartbeat `rejected`, and none accepted since."""
         self._measured_at = -inf
         self.handlers = EventHandlers(
             {
@@ -140,6 +150,10 @@ class AvailabilityMeter:
                 self._refused.discard(heartbeat.sender)
             elif any(settled.verdict is Verdict.REJECTED for settled in result.settled):
                 self._refused.add(heartbeat.sender)
+
+    def is_revisable(self, heartbeat: Heartbeat) -> bool:
+        """Return True if the heartbeat has a result whose counts are not final yet."""
+        return self._slots.has(heartbeat)
 
     def advance(self, now: float) -> list[Measured]:
         """Return the new counts, at most once a second, and nothing if no delivery is being counted."""
@@ -190,10 +204,6 @@ class AvailabilityMeter:
         if was_awaited or self._slots.has(result.heartbeat):
             self.add(result)
 
-    def is_revisable(self, heartbeat: Heartbeat) -> bool:
-        """Return True if the heartbeat has a result whose counts are not final yet."""
-        return self._slots.has(heartbeat)
-
     def _skip(self, event: Skipped) -> None:
         if event.sender in self._remote:
             return  # the slot of a remote sender stays empty if nothing comes
@@ -203,9 +213,8 @@ class AvailabilityMeter:
             counts_as = FAILED  # after a refusal, the sender waits for as long as the shard has asked it to
         else:
             counts_as = UNWATCHED
-        self._slots.slot(event.sender, event.due_at).heartbeats[event.seq] = UnsentHeartbeat(
-            event.due_at, counts_as
-        )
+        slot = self._slots.slot(event.sender, event.due_at)
+        slot.heartbeats[event.seq] = UnsentHeartbeat(event.due_at, counts_as)
 
     def _attach(self, event: Attached) -> None:
         self._slots.expect_remote_from(event.at)
@@ -226,13 +235,10 @@ class AvailabilityMeter:
 
     def _count(self, slots: Iterable[SenderSlot], now: float) -> tuple[Counted, ...]:
         """Return the sums of these slots for each period and group, and with `by_sender` for each sender."""
-        sums: dict[tuple[_SumKey, DeliveryGroup], tuple[float, list[float]]] = {}
-        """The first due time, and the sum for each way."""
+        sums: dict[tuple[_SumKey, DeliveryGroup], _SlotSum] = {}
+        # The keys with a heartbeat, or with a fault of this agent. For all others, the sender's agent was
+        # silent. That is exact only with `by_sender`, which the journal uses to evaluate silences.
         explained: set[_SumKey] = set()
-        """The keys with a heartbeat, or with a fault of this agent that explains why there is none.
-
-        For all other keys, the sender's agent was silent. Without `by_sender`, senders share a key, so one
-        heartbeat explains it for all. The journal, which evaluates silences, counts by sender."""
         for slot in slots:
             key: _SumKey = slot.period, (slot.sender if self._by_sender else slot.plan.period_s)
             if slot.heartbeats or self._interruptions.is_own_fault(slot.due_at, slot.plan.deadline_s):
@@ -241,23 +247,23 @@ class AvailabilityMeter:
             for parts in heartbeats:
                 for group, way, number in parts:
                     if (key, group) not in sums:
-                        sums[key, group] = slot.due_at, [0.0, 0.0, 0.0, 0.0]
-                    _, ways = sums[key, group]
-                    ways[way] += number / len(heartbeats)  # they share the weight of one
+                        sums[key, group] = _SlotSum(slot.due_at, [0.0, 0.0, 0.0, 0.0])
+                    sums[key, group].by_way[way] += number / len(heartbeats)  # they share the weight of one
         return tuple(
             [
-                self._counted(due_at, group, ways, is_silent=key not in explained)
-                for (key, group), (due_at, ways) in sums.items()
+                self._counted(group, sum_, is_silent=key not in explained)
+                for (key, group), sum_ in sums.items()
             ]
         )
 
-    def _counted(self, due_at: float, group: DeliveryGroup, ways: list[float], is_silent: bool) -> Counted:
+    def _counted(self, group: DeliveryGroup, sum_: _SlotSum, is_silent: bool) -> Counted:
         """Return one sum, with the share of the failing users moved from ARRIVED to FAILED; see `add`."""
+        by_way = sum_.by_way
         if self._user_failures:
-            failed = ways[ARRIVED] * self._user_failures.share(group.shard, due_at)
-            ways[ARRIVED] -= failed
-            ways[FAILED] += failed
-        return Counted(due_at, group, Availability(*ways), is_silent and ways[UNWATCHED] > 0)
+            failed = by_way[ARRIVED] * self._user_failures.share(group.shard, sum_.due_at)
+            by_way[ARRIVED] -= failed
+            by_way[FAILED] += failed
+        return Counted(sum_.due_at, group, Availability(*by_way), is_silent and by_way[UNWATCHED] > 0)
 
     def _countable(self, slot: SenderSlot, now: float) -> list[list[Part]]:
         """Return the parts of each heartbeat of a slot that can be counted by now."""

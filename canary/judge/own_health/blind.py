@@ -65,8 +65,9 @@ class _Faults:
         self.watched_s += max(pause_s - self.spoilt_s, 0.0)
         self.longest_pause_s = max(self.longest_pause_s, pause_s)
         # Once half of the time since the first fault was watched, the faults add up from 0 again.
-        was_mostly_watched = not self.is_too_long and 0 < began_at - self.since_at <= 2 * self.watched_s
-        if self.since_at == inf or was_mostly_watched:
+        is_first = self.since_at == inf
+        was_mostly_watched = 0 < began_at - self.since_at <= 2 * self.watched_s
+        if is_first or (was_mostly_watched and not self.is_too_long):
             self.since_at = began_at
             self.watched_s = 0.0
             self.longest_pause_s = 0.0
@@ -141,7 +142,7 @@ class BlindDetector:
         began_at = stalled.at - stalled.lasted_s
         findings = self.advance(began_at)
         self._stalls.add(began_at, stalled.at, stalled.reason)
-        return findings + self._follow(self._stalls, stalled.at)
+        return findings + self._update(self._stalls, stalled.at)
 
     def observe_attempt(self, attempt: Attempt) -> list[Blind]:
         """Process a canary's attempt to connect or send. A failure counts only if it is marked as `bug`.
@@ -152,48 +153,50 @@ class BlindDetector:
         at = attempt.at
         match attempt:
             case Attached():
-                return self._end(attempt.canary, "connect", at)
+                return self._end_fault(attempt.canary, "connect", at)
             case Detached(bug=True):
-                return self._add(attempt.canary, "connect", at, attempt.reason)
+                return self._add_fault(attempt.canary, "connect", at, attempt.reason)
             case Detached():  # the chat is at fault now, also for the sends that cannot be made
-                return self._end(attempt.canary, "connect", at) + self._end(attempt.canary, "send", at)
+                return self._end_fault(attempt.canary, "connect", at) + self._end_fault(
+                    attempt.canary, "send", at
+                )
             case Unanswered(bug=True):
-                return self._add(sender_of(attempt.heartbeat), "send", at, attempt.reason)
+                return self._add_fault(sender_of(attempt.heartbeat), "send", at, attempt.reason)
             case _:
-                return self._end(sender_of(attempt.heartbeat), "send", at)
+                return self._end_fault(sender_of(attempt.heartbeat), "send", at)
 
     def advance(self, now: float) -> list[Blind]:
         due = [faults for faults, due_at in self._due.items() if due_at <= now]
         findings = []
         for faults in due:
-            findings += self._follow(faults, now)
+            findings += self._update(faults, now)
         return findings
 
     def next_deadline(self) -> float | None:
         return min(self._due.values(), default=None)
 
-    def _add(self, canary: CanaryName, action: str, at: float, reason: str) -> list[Blind]:
+    def _add_fault(self, canary: CanaryName, action: str, at: float, reason: str) -> list[Blind]:
         key = canary, action
         faults = self._of_canaries.setdefault(key, _Faults(self._alarm_after_s, self._deadline_s))
-        findings = self._follow(faults, at)
+        findings = self._update(faults, at)
         is_repeated = key in self._failing
         # Two failed attempts in a row are one fault, so the time between them is not watched.
         began_at = faults.last_at if is_repeated else at
         faults.add(began_at, at, f"test client {canary} cannot {action}: {reason}")
         faults.is_lasting = is_repeated or action == "connect"
         self._failing.add(key)
-        return findings + self._follow(faults, at)
+        return findings + self._update(faults, at)
 
-    def _end(self, canary: CanaryName, action: str, at: float) -> list[Blind]:
+    def _end_fault(self, canary: CanaryName, action: str, at: float) -> list[Blind]:
         if (canary, action) not in self._failing:
             return []
         self._failing.remove((canary, action))
         faults = self._of_canaries[canary, action]
         faults.advance(at)
         faults.is_lasting = False
-        return self._follow(faults, at)
+        return self._update(faults, at)
 
-    def _follow(self, faults: _Faults, now: float) -> list[Blind]:
+    def _update(self, faults: _Faults, now: float) -> list[Blind]:
         """Bring one sum of faults up to date, and return the begin or the end of the alarm that follows."""
         faults.advance(now)
         if faults.changes_at < inf:

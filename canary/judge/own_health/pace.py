@@ -1,7 +1,7 @@
 """Decides how often the agent wakes to judge facts and to measure its own delays.
 
-In a small fleet, waking up takes more CPU time than judging. So the agent wakes less often while nothing is wrong. It then measures
-the first delay less exactly, and raises the first alarm a little later.
+In a small fleet, waking up takes more CPU time than judging. So the agent wakes less often while nothing is
+wrong. It then measures the first delay less exactly, and raises the first alarm a little later.
 """
 
 from canary.judge.own_health.selfcheck import TICK_S
@@ -16,8 +16,8 @@ CALM_AFTER_S = 10.0
 class WakePace:
     """The interval between two wake-ups of the judge's task. `now` is the monotonic time.
 
-    A delay of the agent that is shorter than the interval may remain unseen. So the interval is at most half of
-    `tolerated_latency_s`, the latency that never raises an alarm, and at least `TICK_S`.
+    A delay of the agent that is shorter than the interval may remain unseen. So the interval is at most half
+    of `tolerated_latency_s`, the latency that never raises an alarm, and at least `TICK_S`.
     """
 
     def __init__(self, now: float, tolerated_latency_s: float) -> None:
@@ -26,7 +26,7 @@ class WakePace:
         self._calm_at = now + CALM_AFTER_S
 
     def hurry(self, now: float) -> None:
-        """Report a reason for short intervals, such as an alarm or a delay. It takes effect with the next `begin_tick`."""
+        """Use short intervals from the next `begin_tick` on, for example after an alarm or a delay."""
         self._calm_at = now + CALM_AFTER_S
 
     def begin_tick(self, now: float) -> None:

@@ -139,7 +139,8 @@ class SelfCheck:
         self._late.append((at, late_s))
         self._late_s += late_s
         while self._late[0][0] <= at - STARVED_WINDOW_S:
-            self._late_s -= self._late.popleft()[1]
+            _, expired_s = self._late.popleft()
+            self._late_s -= expired_s
         if self._late_s > STARVED_SHARE * STARVED_WINDOW_S:
             first_at, first_s = self._late[0]
             self._late.clear()
