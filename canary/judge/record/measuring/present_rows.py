@@ -23,7 +23,7 @@ from canary.events import UNKNOWN, Activity, Aspect, Kind, ResultRow, RowAlarm, 
 from canary.judge.record.measuring.calls import call_result, call_tests, session_tests, suspect_nodes
 from canary.judge.record.measuring.reading import FAR_ABOVE, NO_ROW, Reading
 from canary.judge.record.measuring.window import USUAL_LONGEST_S, Window
-from canary.judge.record.results.leading import row_of_alarm, worst_rows
+from canary.judge.record.results.over_time import row_of_alarm, worst_rows
 from canary.judge.record.results.result import Result, count_affected, median_s, send_share
 from canary.judge.record.results.rows import ACTIVITIES, NODE_PAIRS_MAX, row_of
 from canary.judge.timeline import absences

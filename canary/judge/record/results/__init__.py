@@ -4,6 +4,7 @@ rows.py         makes a row from tests. Begin here
 sums.py         makes one row from those of several shards or agents
 result.py       one test, and the figures of a list of them
 common_node.py  the node that the failed tests of a row have in common
-leading.py      chooses the row that hurts most, and the worst time of each row
+leading.py      chooses the row that hurts most
+over_time.py    keeps the worst state of each row, and the last failing one while its alarm is open
 stretches.py    the times in which a share has changed only by chance
 """

@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
 from canary.judge.record.measuring.window import recent_window
-from canary.judge.record.results.leading import leading_row, row_of_alarm, worst_rows
+from canary.judge.record.results.leading import leading_row
+from canary.judge.record.results.over_time import row_of_alarm, worst_rows
 from canary.judge.record.results.result import Result
 from canary.judge.record.results.rows import ACTIVITIES, Alarms, row_of
 from canary.judge.record.results.sums import summed
