@@ -34,7 +34,8 @@ from canary.judge.place.groups import (
 )
 from canary.judge.place.scope import fit
 from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern, is_settled
-from canary.judge.record.history import TrialHistory, TrialRecord
+from canary.judge.record.history import TrialHistory
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 RESULTS = 5

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from canary.events import UNKNOWN, Attached, CanaryName, Form, Kind, Pattern
 from canary.judge.place.groups import MISSES_MIN
 from canary.judge.place.scope import Cells
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 SETTLING_S = 2.0

@@ -30,8 +30,8 @@ from msgspec.structs import replace
 from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import PROPERTIES, Cells, matches, outside, rated
-from canary.judge.record.history import TrialRecord
 from canary.judge.record.rates import NEARLY_ALL, contrast
+from canary.judge.record.trial_record import TrialRecord
 
 ENDS = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
 """The attributes about the canaries and the nodes at the two ends of a route."""

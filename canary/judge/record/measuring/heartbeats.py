@@ -18,8 +18,9 @@ from canary.config import Heartbeats
 from canary.events import Aspect, Kind, Live, Route, Verdict
 from canary.judge.availability import period_at
 from canary.judge.crossings import Crossings
-from canary.judge.record.history import TrialHistory, TrialRecord
+from canary.judge.record.history import TrialHistory
 from canary.judge.record.results.result import Result, count_affected
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Gap, Timeline
 
 PROBE_ROUND_S = 1.0
