@@ -252,9 +252,9 @@ BUGS = (
     ),
     Bug(
         "share: the share that fails now is divided by the failures too",
-        "judge/record/measuring/since_onset",
-        "due.now = row",
-        "due.now = replace(row, tests=row.tests + failed)",
+        "judge/record/measuring/due_counts",
+        "Rate(count_affected(counted), len(counted))",
+        "Rate(count_affected(counted), len(counted) + count_affected(counted))",
         play="spreading_loss",
     ),
     Bug(

@@ -7,7 +7,10 @@ meter.py           `Meter`, which sets the rows and the shares of a failure at e
 reading.py         one shard at one moment
 present_rows.py    its present rows
 failure_counts.py  the counts of one failure since its onset, and its three shares
-since_onset.py     adds the tests of a reading to these counts
+due_counts.py      its counts of the deliveries that were due, which give these shares
+row_counts.py      its counts for the rows send and receive
+since_onset.py     adds the tests of a reading to either
+lateness.py        the latency of late probes and of slow reads
 window.py          which tests count as now
 rounds.py          the counts since the onset, and their worst stretch
 weights.py         which of them count if some nodes have more clients than others

@@ -34,7 +34,7 @@ def due_deliveries(tests: HeartbeatTests, failure: FailureRecord, from_at: float
         # Only this agent's senders count. Of other agents, only the sends that have worked are known, which
         # would lower the share.
         results = [result for result in results if result.sender in tests.timeline.canaries]
-    return tests.in_order(results)
+    return tests.sorted_without_stalls(results)
 
 
 def _skipped_deliveries(
@@ -62,11 +62,11 @@ def probe_results(tests: HeartbeatTests, failure: FailureRecord, from_at: float)
     """
     if failure.kind is Kind.MISDELIVERED:
         leak_checks = tests.records(Aspect.LEAK, from_at)
-        return tests.in_order(result_of(record, record.fault) for record in leak_checks)
+        return tests.sorted_without_stalls(result_of(record, record.fault) for record in leak_checks)
     send_faults = {send.heartbeat: send.fault for send in tests.records(Aspect.SEND, from_at)}
     results = []
     for record in tests.records(Aspect.LIVE, from_at):
         kind = send_faults.get(record.heartbeat) or tests.missed_as(record) or record.fault
         if kind or record.live is Live.ARRIVED:
             results.append(result_of(record, kind))
-    return tests.in_order(results)
+    return tests.sorted_without_stalls(results)

@@ -1,7 +1,6 @@
 """The counts of one failure that are kept between evaluations, and the shares that follow from them.
 
-`TrialHistory` holds only the last minutes, so these counts cover the time since the onset. `since_onset.py`
-adds the tests to them.
+`TrialHistory` holds only the last minutes, so these counts cover the time since the onset.
 
     due delivery   one that should have been made, even if a failed send or a lost session has prevented it
     round          the time in which each sender sends once
@@ -17,15 +16,10 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import Activity, FailureRecord, Kind, Rate, ResultRow, ShardResults
+from canary.judge.record.measuring.due_counts import DueCounts
 from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.rounds import Rounds, Tally
-from canary.judge.record.measuring.since_onset import (
-    DueDeliveries,
-    count_due,
-    count_row,
-    rounds_of,
-    with_worst_stretch,
-)
+from canary.judge.record.measuring.rounds import Tally
+from canary.judge.record.measuring.row_counts import RowCounts
 from canary.judge.record.results.result import Result
 
 
@@ -42,21 +36,20 @@ class FailureCounts:
 
     def __init__(self, carried: FailureRecord | None = None) -> None:
         self._carried = carried
-        self._due: dict[str, DueDeliveries] = {}
+        self._due: dict[str, DueCounts] = {}
         """The counts for `shares`, by shard."""
-        self._rounds: dict[tuple[str, Activity], Rounds] = {}
+        self._rows: dict[tuple[str, Activity], RowCounts] = {}
         """The counts for the worst rows of send and receive, by shard and activity."""
 
     def add_due(self, reading: Reading, read: Callable[[float], list[Result]]) -> None:
         """Count the latest deliveries of one shard. `read` returns those that were due from a time on."""
         if reading.shard not in self._due:
-            self._due[reading.shard] = DueDeliveries(Rounds(self._carried_worst(reading.shard)))
-        count_due(reading, self._due[reading.shard], read)
+            self._due[reading.shard] = DueCounts(self._carried_worst(reading.shard))
+        self._due[reading.shard].add(reading, read)
 
     def shares(self, failure: FailureRecord) -> DueShares:
         """Call `add_due` for each shard of the failure first."""
-        present_rows = [self._due[shard].now for shard in failure.shards]
-        current = Rate.sum_of(Rate(row.failed, row.tests) for row in present_rows)
+        current = Rate.sum_of(self._due[shard].present.rate for shard in failure.shards)
         if failure.has_stopped or not current.missed:
             current = Rate(0, 0)  # the record then states no present share, and not one of 0 %
         worst, mean = self._worst_and_mean(failure.shards)
@@ -105,11 +98,11 @@ class FailureCounts:
             if row.activity not in (Activity.SEND, Activity.RECEIVE):
                 continue
             key = results.shard, row.activity
-            if key not in self._rounds:
-                self._rounds[key] = rounds_of(reading, self._carried_row(*key))
-            count_row(reading, self._rounds[key], row)
+            if key not in self._rows:
+                self._rows[key] = RowCounts(self._carried_row(*key), reading.offset_s)
+            self._rows[key].add(reading, row)
             if row.activity in worst:
-                worst[row.activity] = with_worst_stretch(reading, worst[row.activity], self._rounds[key])
+                worst[row.activity] = self._rows[key].with_worst_stretch(reading, worst[row.activity])
         return replace(results, worst=tuple(worst.values()))
 
     def _carried_row(self, shard: str, activity: Activity) -> ResultRow | None:

@@ -60,7 +60,7 @@ class HeartbeatTests:
 
     def sends(self, from_at: float) -> list[Result]:
         records = self.records(Aspect.SEND, from_at)
-        return self.in_order(self._timed(record, record.fault) for record in records)
+        return self.sorted_without_stalls(self._timed(record, record.fault) for record in records)
 
     def deliveries(self, from_at: float, is_slowdown: bool = False) -> list[Result]:
         """Return the deliveries and the leaks. One that is overdue counts as missing, until it arrives.
@@ -81,7 +81,7 @@ class HeartbeatTests:
                 results.append(result_of(record, None, is_slow=True))
             elif kind or record.live is Live.ARRIVED:
                 results.append(self._timed(record, kind))
-        return self.in_order(results)
+        return self.sorted_without_stalls(results)
 
     def missed_as(self, record: TrialRecord) -> Kind | None:
         """Return `late` or `undelivered` for a message that has not reached an open session in time."""
@@ -116,7 +116,7 @@ class HeartbeatTests:
         untested = crossings.untested(nodes, after_at, do_nodes_accept_sends)
         return tuple(sorted(nodes.difference(untested)))
 
-    def in_order(self, results: Iterable[Result]) -> list[Result]:
+    def sorted_without_stalls(self, results: Iterable[Result]) -> list[Result]:
         """Sort the results by due time, and leave out the rounds that a stall of the agent has touched.
 
         A stall excuses the losses of these rounds and not their successes, which would lower the share. If

@@ -15,29 +15,25 @@ the failure began. With `is_of_probes`, the failure is that of a function, and g
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from functools import partial
-from statistics import median
 
 from msgspec.structs import replace
 
 from canary.config import Detection, Heartbeats
 from canary.events import (
-    Activity,
-    Aspect,
     FailingDelivery,
     FailureRecord,
     IncidentId,
     Kind,
-    Live,
-    RowState,
     ShardResults,
 )
 from canary.judge.record.history import TrialHistory
 from canary.judge.record.measuring.deliveries import due_deliveries, probe_results
 from canary.judge.record.measuring.failure_counts import FailureCounts
-from canary.judge.record.measuring.heartbeats import PROBE_ROUND_S, HeartbeatTests, Measuring
+from canary.judge.record.measuring.heartbeats import HeartbeatTests, Measuring
+from canary.judge.record.measuring.lateness import late_probes_s, slow_read_s
 from canary.judge.record.measuring.present_rows import shard_results
 from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.window import LATE_MARGIN, ROUNDING_S
+from canary.judge.record.measuring.window import ROUNDING_S
 from canary.judge.record.results.rows import Alarms, alarmed_kinds
 from canary.judge.timeline import Timeline
 
@@ -90,44 +86,28 @@ class Meter:
             read = partial(probe_results if is_of_probes else due_deliveries, reading.tests, failure)
             counts.add_due(reading, read)
         shares = counts.shares(failure)
-        measured = () if is_of_probes else self.rows(failure, others, changed_at, now)
+        measured: tuple[ShardResults, ...] = ()
+        if is_of_probes:
+            late_s = late_probes_s(self._history, failure, self._timeline.wall_offset_s, now)
+        else:
+            measured = self.rows(failure, others, changed_at, now)
+            late_s = slow_read_s(failure, measured)
         return replace(
             failure,
             measured=measured,
             current=shares.current,
             worst=shares.worst,
             deliveries=shares.mean,
-            late_s=self._late_result_s(failure, now) if is_of_probes else _slow_read_s(failure, measured),
+            late_s=late_s,
         )
-
-    def _late_result_s(self, failure: FailureRecord, now: float) -> float | None:
-        """Return the median latency of the late probes, or None if the function is not merely slow.
-
-        A probe that has missed its deadline is one of these:
-
-            late        its result has come after all, so its record has a `latency_s`
-            missing     it has no result, and is older than `LATE_MARGIN` times the median
-            undecided   it has no result, and is younger
-
-        The function is merely slow if no more are missing than late. If the history has no late probe, the
-        last median (`failure.late_s`) is used.
-        """
-        from_at = failure.onset_wall - self._timeline.wall_offset_s - PROBE_ROUND_S
-        missed = [
-            record for record in self._history.since(Aspect.LIVE, from_at) if record.live is Live.MISSED
-        ]
-        late_s = [record.latency_s for record in missed if record.latency_s is not None]
-        usual_s = median(late_s) if late_s else failure.late_s
-        if usual_s is None or failure.kind not in (Kind.UNDELIVERED, Kind.LATE):
-            return None
-        too_old_at = now - LATE_MARGIN * usual_s
-        missing = [record for record in missed if record.latency_s is None and record.due_at < too_old_at]
-        return usual_s if len(late_s) >= len(missing) else None
 
     def rows(
         self, failure: FailureRecord, others: Sequence[FailureRecord], changed_at: float, now: float
     ) -> tuple[ShardResults, ...]:
-        """Return the next value of `failure.measured`. A failure that has stopped keeps its last rows."""
+        """Count the latest tests, and return the next value of `failure.measured`.
+
+        A failure that has stopped keeps its last rows.
+        """
         results = {measured.shard: measured for measured in failure.measured}
         # The suspected builds that no node runs any more. The failure has stopped with their removal.
         gone = failure.recovering.gone_builds if failure.recovering else ()
@@ -197,18 +177,6 @@ class Meter:
                 changed_at = max(changed_at, stopped_at + 2 * ROUNDING_S)
         alarms = Alarms(_alarms_of(failure), other_kinds)
         return Reading(self._tests(shard), failure, alarms, self._tolerated_s, changed_at, now)
-
-
-def _slow_read_s(failure: FailureRecord, measured: Iterable[ShardResults]) -> float | None:
-    """Return the latency of reads, if the failure is that they are slow."""
-    if failure.kind is not Kind.UNREADABLE:
-        return None
-    latency_s = None
-    for results in measured:
-        for row in results.worst:
-            if row.activity is Activity.HISTORY and row.state is RowState.SLOW:
-                latency_s = row.latency_s
-    return latency_s
 
 
 def _alarms_of(failure: FailureRecord) -> set[Kind]:

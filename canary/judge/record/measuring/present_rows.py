@@ -16,12 +16,13 @@ These attributes of a `Reading` are easily confused:
 """
 
 from collections.abc import Sequence
+from math import inf
 
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Activity, Aspect, Kind, ResultRow, RowAlarm, RowState, ShardResults
 from canary.judge.record.measuring.calls import call_result, call_tests, session_tests, suspect_nodes
-from canary.judge.record.measuring.reading import FAR_ABOVE, NO_ROW, Reading
+from canary.judge.record.measuring.reading import FAR_ABOVE, Reading
 from canary.judge.record.measuring.window import USUAL_LONGEST_S, Window
 from canary.judge.record.results.over_time import row_of_alarm, worst_rows
 from canary.judge.record.results.result import Result, count_affected, median_s, send_share
@@ -37,6 +38,9 @@ Calls are seconds apart, so the first that fails may come long after the session
 
 DROPS_COUNT_S = 60.0
 """A dropped session counts in the row connect for at most this long, if its canary is back."""
+
+NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
+"""Stands for a row that has no tests yet."""
 
 
 def shard_results(reading: Reading, before: ShardResults, has_history: bool) -> ShardResults:
@@ -141,15 +145,17 @@ def _row_of_clients(reading: Reading, activity: Activity, window: Window) -> Res
 
 
 def _heartbeat_row(reading: Reading, activity: Activity, before: ResultRow | None) -> ResultRow:
+    last = before or NO_ROW
     has_alarm = reading.has_alarm(activity)
     usual_s = before.usual_s if before else _usual_s(reading, activity)
     # A window usually begins no earlier than the last one. But the failures behind a new alarm may be older.
-    is_new_alarm = has_alarm and before is not None and before.alarm is RowAlarm.NONE
-    from_at = reading.read_from_at(None if is_new_alarm else before)
+    is_new_alarm = has_alarm and last.alarm is RowAlarm.NONE
+    from_at = reading.read_from_at(before.from_wall if before and not is_new_alarm else -inf)
     results = reading.heartbeat_tests(activity, from_at, usual_s)
-    window = reading.window(results, before or NO_ROW, has_alarm or _keeps_freezing(reading))
+    can_keep_last = last.alarm is RowAlarm.OWN and reading.is_of_present_failure(last.until_wall)
+    window = reading.window(results, has_alarm or _keeps_freezing(reading), can_keep_last)
     if window is None:  # the new figures would mislead
-        return before or NO_ROW
+        return last
     counted = reading.evenly(window.results)  # each node behind a load balancer gets the same weight
     row = reading.dated(row_of(activity, counted, reading.alarms, locating=window.results), window)
     if activity is Activity.RECEIVE and row.state is RowState.SLOW:

@@ -1,13 +1,12 @@
 """One failure on one shard at one moment: its times, its alarms, and which of its tests count as now.
 
 The `Meter` makes a new `Reading` at each evaluation. From it, `present_rows.py` makes the *rows* of an alert:
-connect, send, receive and history. `since_onset.py` adds its tests to the counts of the whole failure.
+connect, send, receive and history. `failure_counts.py` adds its tests to the counts of the whole failure.
 
 A *round* is the time in which each sender sends once (`round_s`). A *window* is the latest rounds, from which
 a row's present share is computed. It ends where all tests are *decided*, that is, have their result.
 
-A parameter `before` is the same row at the last evaluation. Rows store wall times; all times that end in
-`_at` are monotonic.
+Times that end in `_at` are monotonic. Adding `offset_s` gives the Unix times that end in `_wall`.
 """
 
 from collections.abc import Sequence
@@ -16,7 +15,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import Activity, FailureRecord, Kind, ResultRow, RowAlarm, RowState
+from canary.events import Activity, FailureRecord, Kind, ResultRow
 from canary.judge.record.measuring.heartbeats import HeartbeatTests
 from canary.judge.record.measuring.weights import evenly
 from canary.judge.record.measuring.window import (
@@ -34,9 +33,6 @@ from canary.judge.timeline import restarts
 
 FAR_ABOVE = 2.0
 """A send or another call is slow only if it takes more than this multiple of its usual time."""
-
-NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
-"""Stands for a row that has no tests yet."""
 
 
 class Reading:
@@ -70,8 +66,7 @@ class Reading:
         self._changed_at = max(changed_at, self.since_at)
         self.alarmed_kinds = alarms.own | alarms.other
         """The kinds of failure that have an alarm on the shard, of any incident."""
-        self.evenly = partial(evenly, placements=tests.timeline.placements[tests.shard].oldest_first)
-        """Leaves out tests, so that each node behind a load balancer has the same weight."""
+        self._placements = tests.timeline.placements[tests.shard]
 
     @property
     def last_failure_at(self) -> float:
@@ -102,42 +97,49 @@ class Reading:
                 kept.append(result)
         return kept
 
-    def read_from_at(self, before: ResultRow | None) -> float:
+    def evenly(self, results: Sequence[Result]) -> Sequence[Result]:
+        """Leave out tests, so that each node behind a load balancer has the same weight."""
+        return evenly(results, self._placements.oldest_first)
+
+    def read_from_at(self, last_from_wall: float) -> float:
         """Return the earliest due time that the next window needs, less a margin of two rounds.
 
-        A window only moves forward. So it begins no earlier than the last one (`before`), than the present
-        failure, or than `LONGEST_S` ago.
+        A window only moves forward. So it begins no earlier than the last one (`last_from_wall`), than
+        the present failure, or than `LONGEST_S` ago.
         """
-        before_at = before.from_wall - self.offset_s if before else -inf
-        return max(before_at, self.since_at, self.now - LONGEST_S) - 2 * self.round_s
+        last_from_at = last_from_wall - self.offset_s
+        return max(last_from_at, self.since_at, self.now - LONGEST_S) - 2 * self.round_s
 
-    def window(self, results: Sequence[Result], before: ResultRow, has_alarm: bool) -> Window | None:
-        """Return the tests that count as now, or None if the row `before` must stay.
+    def is_of_present_failure(self, wall: float) -> bool:
+        """Return False for a time before the present failure began, such as one before a relapse."""
+        return wall >= self.failure.since_wall
 
-        The window normally has only tests since the share or the place last changed. During an alarm, the row
-        stays if some senders were not tested since then, or if a steady failure has just stopped: the clean
-        rounds after a repair would lower its share.
+    def window(self, results: Sequence[Result], has_alarm: bool, can_keep_last: bool) -> Window | None:
+        """Return the tests that count as now, or None if the caller must keep its last figures.
+
+        The window normally has only tests since the share or the place last changed. `can_keep_last` is True
+        if the last figures show the present failure. During an alarm, they then stay if some senders were not
+        tested since the change, or if a steady failure has just stopped: the clean rounds after a repair
+        would lower its share.
         """
         until_at = decided_at(results, self.now, self.tests.deadline_s)
         scaled_at = self._scaled_at(until_at)
-        window_between = partial(
-            recent_window, results, round_s=self.round_s, has_alarm=has_alarm, scaled_at=scaled_at
-        )
-        window = window_between(self._changed_at, until_at)
 
-        # Right after a change, some senders have not sent yet. The first test of each route is then enough.
+        def window_between(since_at: float, end_at: float) -> Window:
+            return recent_window(results, since_at, end_at, self.round_s, has_alarm, scaled_at)
+
+        window = window_between(self._changed_at, until_at)
         has_just_changed = until_at < self._changed_at + self.round_s
         is_partial = has_just_changed and senders(window.results) != senders(results)
+        # Some senders have no decided test since the change. The first test of each route is then enough.
         if is_partial and (first := first_round(results, self._changed_at)):
             window = first
             is_partial = False
 
-        # The last row can stay if it showed this incident's alarm, and is not from before a relapse.
-        has_row_to_keep = before.alarm is RowAlarm.OWN and before.until_wall >= self.failure.since_wall
-        if has_alarm and has_row_to_keep:
+        if has_alarm and can_keep_last:
             return None if is_partial or window.may_span_repair else window
 
-        # There is no row to keep. So look further back, and then at undecided tests, until the failure shows.
+        # There is nothing to keep. So look further back, and then at undecided tests, until a failure shows.
         if is_partial or (has_alarm and not count_affected(window.results)):
             window = window_between(self.since_at, until_at)
         if has_alarm and not count_affected(window.results):
@@ -150,8 +152,7 @@ class Reading:
         That changes the share of a faulty node, so the window avoids earlier tests. A change is ignored until
         the shortest window fits after it.
         """
-        placements = self.timeline.placements[self.shard]
-        return placements.nodes_changed_at(until_at - max(SHORTEST_S, self.round_s))
+        return self._placements.nodes_changed_at(until_at - max(SHORTEST_S, self.round_s))
 
     def dated(self, row: ResultRow, window: Window) -> ResultRow:
         return replace(

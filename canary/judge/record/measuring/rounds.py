@@ -76,7 +76,7 @@ class Rounds:
 
     def __init__(self, carried: Tally | None = None) -> None:
         self._tallies = [carried] if carried and carried.tests else []
-        self._carried = len(self._tallies)
+        self._carried_count = len(self._tallies)
         """The number of tallies from earlier runs, 0 or 1. These are never dropped."""
         self.final_at = -inf
         """The rounds up to this time are not counted again."""
@@ -120,13 +120,7 @@ class Rounds:
 
     def worst(self, kinds: Collection[Kind]) -> Worst | None:
         """Return the stretch with the highest `Tally.rate`. None if too few rounds have failed."""
-        failing = [number for number, tally in enumerate(self._tallies) if tally.rate(kinds).missed]
-        if not failing:
-            return None
-        # From the first failing round up to the last, which is left out. Its share is biased: it may have
-        # tests from after the repair, and it was chosen for having a failure. `max` keeps the carried tally,
-        # at index 0, if that is the only one with failures.
-        tallies = self._tallies[failing[0] : max(failing[-1], self._carried)]
+        tallies = self._failing_span(kinds)
         if not tallies:
             return None
         parts = [_sum_of(tallies[part]) for part in _stretches_of(tallies, kinds)]
@@ -137,10 +131,23 @@ class Rounds:
         is_whole = len(parts) == 1 and len(self._tallies) <= len(tallies) + 2
         return Worst(worst, is_whole, is_about_equal(worst.rate(kinds).share, whole.share))
 
+    def _failing_span(self, kinds: Collection[Kind]) -> list[Tally]:
+        """Return the rounds from the first failing one up to the last, which is left out.
+
+        Its share is biased: it may have tests from after the repair, and it was chosen for having a failure.
+        """
+        failing = [number for number, tally in enumerate(self._tallies) if tally.rate(kinds).missed]
+        if not failing:
+            return []
+        stop = max(
+            failing[-1], self._carried_count
+        )  # the carried tally stays, even if it is the last that fails
+        return self._tallies[failing[0] : stop]
+
     def _drop_after(self, at: float) -> bool:
         """Drop the rounds that end after this time, and return True if there were any."""
         count = len(self._tallies)
-        while len(self._tallies) > self._carried and self._tallies[-1].until_at > at:
+        while len(self._tallies) > self._carried_count and self._tallies[-1].until_at > at:
             self._tallies.pop()
         return len(self._tallies) < count
 
