@@ -14,7 +14,7 @@ Some places are described by no label of a test:
 
 outages.py    the nodes that are down, and so cannot be tested
 patterns.py   connections that fail behind a load balancer. `groups.py` finds the groups among them, and
-              `session_ages.py` whether only old or only new ones fail
+              `session_ages.py` whether only old or only new ones fail. `comparable.py` selects their tests
 network.py    the network between the agent and the chat. `network_findings.py` reads its measurements
 pod_paths.py  the paths between pods on which a failure has shown
 """

@@ -57,20 +57,23 @@ def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = RE
     if _is_complete(scope, failed):
         return scope
     evident = evident_scope(_rates_by_path(named, shard), end, repeats)
-    nodes = nodes_in(evident)
-    if not nodes:
+    if not nodes_in(evident):
         return scope
-    # Another shard may have a node of the same name.
+    evident = rated(_with_shard_and_builds(evident, shard, named, cells), cells)
+    if fit(rated(scope, cells)) > fit(evident) + BETTER:
+        return scope
+    return evident
+
+
+def _with_shard_and_builds(evident: Scope, shard: str, named: Cells, cells: Cells) -> Scope:
+    """Add the builds to its places, and the shard if another one in `named` has a node of the same name."""
     nodes_elsewhere = {labels.receiver.node for labels in named if labels.shard != shard}
-    on_shard = (("shard", shard),) if nodes & nodes_elsewhere else ()
+    on_shard = (("shard", shard),) if nodes_in(evident) & nodes_elsewhere else ()
     rules = []
     for rule in evident.rules:
         place = (*rule.conjunctions[0], *on_shard)
         rules.append(replace(rule, conjunctions=_with_build(place, cells)))
-    evident = rated(replace(evident, rules=tuple(rules)), cells)
-    if fit(rated(scope, cells)) > fit(evident) + BETTER:
-        return scope
-    return evident
+    return replace(evident, rules=tuple(rules))
 
 
 def _nodes_of(labels: Labels) -> set[str]:

@@ -140,26 +140,36 @@ def still_fits(pattern: Pattern, heartbeats: Iterable[HeartbeatDeliveries]) -> b
     unnamed end. If all receivers have moved to a node that is cut off, the healthy nodes would look faulty
     without the earlier groups.
     """
-    # The key is the unnamed end: the number of a heartbeat whose sending node is unknown, or the name of a
-    # receiver whose node is. It is in one group, so its deliveries must work with exactly that group's nodes.
-    by_unnamed_end = defaultdict[int | str, list[tuple[str, bool]]](list)
-    for number, results in enumerate(heartbeats):
-        for labels, is_missing in results:
-            if _names_only_receiver(labels):
-                by_unnamed_end[number].append((labels.receiver.node, is_missing))
-            elif labels.sender.node != UNKNOWN and labels.receiver.node == UNKNOWN:
-                by_unnamed_end[labels.receiver.canary].append((labels.sender.node, is_missing))
-            else:
-                return False
+    by_unnamed_end = _by_unnamed_end(heartbeats)
     if not by_unnamed_end:
         return False
     groups = pattern.groups
     if pattern.confining_nodes:  # the last group has the healthy nodes, whose heartbeats reach all
         groups = (*groups[:-1], tuple(chain(*groups)))
-    for node_results in by_unnamed_end.values():
+    # Each unnamed end is in one group, so its deliveries must work with exactly the nodes of that group.
+    for node_results in by_unnamed_end:
         if not any(_is_explained_by(group, node_results) for group in groups):
             return False
     return True
+
+
+def _by_unnamed_end(heartbeats: Iterable[HeartbeatDeliveries]) -> list[list[tuple[str, bool]]]:
+    """Return, for each unnamed end, the named nodes at the other end, with True for a missing delivery.
+
+    An unnamed end is the sending node of one heartbeat, or the node of one receiver. The result is empty
+    unless each delivery names exactly one node.
+    """
+    by_heartbeat = defaultdict[int, list[tuple[str, bool]]](list)
+    by_receiver = defaultdict[str, list[tuple[str, bool]]](list)
+    for number, results in enumerate(heartbeats):
+        for labels, is_missing in results:
+            if _names_only_receiver(labels):
+                by_heartbeat[number].append((labels.receiver.node, is_missing))
+            elif labels.sender.node != UNKNOWN and labels.receiver.node == UNKNOWN:
+                by_receiver[labels.receiver.canary].append((labels.sender.node, is_missing))
+            else:
+                return []
+    return [*by_heartbeat.values(), *by_receiver.values()]
 
 
 def _is_explained_by(group: Collection[str], node_results: Iterable[tuple[str, bool]]) -> bool:

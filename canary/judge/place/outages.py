@@ -3,9 +3,9 @@
 An `Outage` has the nodes of one shard on which no canary gets a session. At each evaluation,
 `incident/open_incident.py` passes the outages that were found to `Outages.note`.
 
-Nodes that are back stay in `present` as long as they explain the incident's last failure. Several methods
-take `tested_at` for that: the start of the period in which that failure was due. If that is after the nodes
-were last seen down, something else has failed since their return.
+Nodes that are back stay in `present` as long as they explain the incident's last failure. The parameter
+`tested_at` is the start of the period in which that failure was due. For example, node a was last seen down
+at 100 s. With `tested_at` 98 it stays, and with 103 it is dropped, because something else has failed since.
 """
 
 from collections.abc import Sequence
@@ -32,10 +32,11 @@ class Outages:
         """When the last session on the shards of `present` was lost."""
         self._seen_at = -inf
         """When `present` was last found to be down."""
-        self._starting_until = inf if were_down else -inf
-        """After a restart of the agent, `present` stays until this time, because the new run needs so long to
-        find that the nodes are still down. It is inf before the first `note`, and -inf without a wait."""
-        self._starting_s = 2 * session_down_s
+        self._is_unconfirmed = were_down
+        """True while the nodes were down in the earlier run, and this run has found no outage yet."""
+        self._first_note_at = inf
+        self._confirming_s = 2 * session_down_s
+        """A new run needs so long to find that the nodes are still down."""
 
     def note(self, found: tuple[Outage, ...], down_since_at: float, now: float, tested_at: float) -> bool:
         """Record the outages that are `found` now. Return True if there are some, and they are `present`.
@@ -43,24 +44,31 @@ class Outages:
         `down_since_at` is when the last of their sessions was lost. A change replaces `present` only after
         `STEADY_S`.
         """
-        self._starting_until = min(self._starting_until, now + self._starting_s)  # the first call sets it
+        self._first_note_at = min(self._first_note_at, now)
         if not found:
-            if tested_at > self._seen_at and now >= self._starting_until:
+            if tested_at > self._seen_at and not self._awaits_confirmation(now):
                 self.present = ()  # the nodes are back, so they do not explain what has failed since
             return False
         if self.present and found != self.present:
-            # A further node may only be restarting, and canaries return to a repaired chat one by one.
-            has_grown = Outage.extent_of(found) > Outage.extent_of(self.present)
-            change_began_at = down_since_at if has_grown else self._seen_at
-            if now < change_began_at + STEADY_S:
+            if not self._has_change_lasted(found, down_since_at, now):
                 return False
             self.changed_at = now
         self.present = found
         self._seen_at = now
         self.down_since_at = down_since_at
-        self._starting_until = -inf
+        self._is_unconfirmed = False
         self.worst = max(self.worst, found, key=Outage.extent_of)
         return True
+
+    def _awaits_confirmation(self, now: float) -> bool:
+        """Return True if the agent has only just restarted, so that the nodes may still be down."""
+        return self._is_unconfirmed and now < self._first_note_at + self._confirming_s
+
+    def _has_change_lasted(self, found: tuple[Outage, ...], down_since_at: float, now: float) -> bool:
+        # A further node may only be restarting, and canaries return to a repaired chat one by one.
+        has_grown = Outage.extent_of(found) > Outage.extent_of(self.present)
+        change_began_at = down_since_at if has_grown else self._seen_at
+        return now >= change_began_at + STEADY_S
 
     def have_ended(self, before_at: float, tested_at: float) -> bool:
         """Return True if the nodes came back before `before_at`, and nothing has failed since."""

@@ -11,35 +11,32 @@ describes connections, which no label does:
 
 A pattern must fit the latest results without exception. Otherwise the scope alone describes the failure.
 A *symptom* is one kind of failure of an incident (`incident/diagnosis.py`). Begin with `Patterns.follow`.
-
-A canary may reach another node with each new session. `Timeline.moves` has the times at which it may have,
-and the trials from before or around such a time are left out.
 """
 
-from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
-from itertools import chain
-from math import inf
 from operator import attrgetter
 from typing import Protocol
 
-from canary.events import UNKNOWN, Aspect, Form, HeartbeatId, Kind, Labels, Pattern, Rate, Route, Scope
+from canary.events import Aspect, Form, Kind, Labels, Pattern, Rate, Scope
 from canary.judge.ledger.calls import GAP_MAX_S
+from canary.judge.place.comparable import (
+    RESULTS,
+    as_delivery,
+    by_heartbeat,
+    last_of_each_route,
+    since_last_moves,
+)
 from canary.judge.place.groups import (
-    HeartbeatDeliveries,
     find_confinement,
     find_scattering,
     find_split,
     still_fits,
 )
 from canary.judge.place.scope import fit
-from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern, is_settled
+from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern
 from canary.judge.record.history import TrialHistory
 from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
-
-RESULTS = 5
-"""So many of the latest results of each route are compared."""
 
 FITTING_ROUNDS = 3
 """Groups stay while so many of the latest rounds fit them.
@@ -47,7 +44,7 @@ FITTING_ROUNDS = 3
 They are fewer than `RESULTS`, so that an arrival over a replaced session does not end the pattern."""
 
 
-BY_A_FULL_PROXY = frozenset({Kind.UNREADABLE, Kind.UNACKED, Kind.REJECTED})
+FULL_PROXY_KINDS = frozenset({Kind.UNREADABLE, Kind.UNACKED, Kind.REJECTED})
 """The kinds of failure that show first if a proxy accepts no connection, because their calls are frequent.
 
 For these, the *renewals* decide: the attempts of canaries to replace an open session by a new one."""
@@ -57,7 +54,7 @@ RENEWALS_MIN, RENEWALS = 2, 4
 there must be at least `RENEWALS_MIN`."""
 
 
-class _Present(Protocol):
+class _Summary(Protocol):
     @property
     def kind(self) -> Kind: ...
 
@@ -84,13 +81,15 @@ class PatternedSymptom(Protocol):
     """The trials of the heartbeats that failed just before the onset."""
 
     @property
-    def present(self) -> _Present: ...
+    def present(self) -> _Summary:
+        """The kind and the scope of what fails now."""
 
     @property
     def shards(self) -> set[str]: ...
 
     @property
-    def counts(self) -> _Counts: ...
+    def counts(self) -> _Counts:
+        """The failure rates since the onset."""
 
 
 class Patterns:
@@ -114,9 +113,9 @@ class Patterns:
             return
         (shard,) = symptom.shards
         last_at = max(trial.due_at for trial in symptom.latest)
-        if symptom.alarm in BY_A_FULL_PROXY:
+        if symptom.alarm in FULL_PROXY_KINDS:
             related_from_at = max(symptom.onset_at, last_at - GAP_MAX_S)  # older failed calls are unrelated
-            symptom.pattern = self._of_renewals(shard, related_from_at)
+            symptom.pattern = self._pattern_of_renewals(shard, related_from_at)
         elif symptom.alarm is Kind.UNDELIVERED and symptom.present.kind is not Kind.LATE:
             self._follow_deliveries(symptom, shard, last_at, period_s)
         else:
@@ -127,32 +126,33 @@ class Patterns:
     ) -> None:
         """Replace the pattern if the new one covers at least as many nodes, or the old one fits no more."""
         latest = [trial for trial in symptom.latest if trial.labels.shard == shard]
-        found = self._of_deliveries(symptom, latest, period_s)
+        found = self._pattern_of_deliveries(symptom, latest, period_s)
         recent = (trial for trial in latest if trial.due_at > last_at - FITTING_ROUNDS * period_s)
-        if symptom.pattern and still_fits(symptom.pattern, self._by_heartbeat(recent)):
+        if symptom.pattern and still_fits(symptom.pattern, by_heartbeat(self._timeline, recent)):
             symptom.pattern_at = last_at
         # A pattern that no longer fits is kept for long enough that each route has `RESULTS` new results
         # after a move: for 8 s with a period of 1 s.
         is_outdated = last_at > symptom.pattern_at + SETTLING_S + (RESULTS + 1) * period_s
-        if is_outdated or _extent(found) >= _extent(symptom.pattern):
+        if is_outdated or _node_count(found) >= _node_count(symptom.pattern):
             symptom.pattern, symptom.pattern_at = found, last_at
 
-    def _of_renewals(self, shard: str, from_at: float) -> Pattern | None:
+    def _pattern_of_renewals(self, shard: str, from_at: float) -> Pattern | None:
         """Return `NEW_REFUSED` if the canaries that have a session have lately failed to open a new one."""
         opened_at = {session.canary: session.at for session in self._timeline.open_sessions(shard)}
         last_attempts = {
             call.canary: call for call in self._history.calls[shard, Aspect.CONNECT] if not call.excused
         }
-        # A canary's last attempt is a renewal if its session was open by then. The inf leaves out the
-        # canaries that have no session.
-        renewals = [call for call in last_attempts.values() if call.at >= opened_at.get(call.canary, inf)]
+        renewals = []
+        for canary, call in last_attempts.items():
+            if canary in opened_at and opened_at[canary] <= call.at:  # its session was open at the attempt
+                renewals.append(call)
         recent = [call for call in renewals if call.at >= from_at]
         latest = sorted(recent, key=attrgetter("began_at"))[-RENEWALS:]
         if len(latest) >= RENEWALS_MIN and all(call.error for call in latest):
             return Pattern(Form.NEW_REFUSED)
         return None
 
-    def _of_deliveries(
+    def _pattern_of_deliveries(
         self, symptom: PatternedSymptom, latest: list[TrialRecord], period_s: float
     ) -> Pattern | None:
         """Return the first pattern that fits the missing heartbeats.
@@ -160,16 +160,13 @@ class Patterns:
         A split is sought in the last `RESULTS` results of each route. These may have too few misses, so it is
         then sought together with the heartbeats that failed just before the onset.
         """
-        by_route = defaultdict[Route, deque[TrialRecord]](lambda: deque(maxlen=RESULTS))
-        for trial in filter(self._is_of_present_nodes, latest):
-            by_route[trial.route].append(trial)
-        trials = list(chain.from_iterable(by_route.values()))
+        trials = last_of_each_route(since_last_moves(self._timeline, latest))
         before_onset = [trial for trial in symptom.preceding if trial.labels.shard in symptom.shards]
-        with_earlier = [*filter(self._is_of_present_nodes, before_onset), *trials]
-        heartbeats = self._by_heartbeat(latest)
-        if split := find_split(map(_result, trials)):
+        with_earlier = [*since_last_moves(self._timeline, before_onset), *trials]
+        heartbeats = by_heartbeat(self._timeline, latest)
+        if split := find_split(map(as_delivery, trials)):
             return split
-        if split := find_split(map(_result, with_earlier)):
+        if split := find_split(map(as_delivery, with_earlier)):
             return split
         if scattering := find_scattering(heartbeats):
             return scattering
@@ -185,34 +182,8 @@ class Patterns:
         rates = symptom.counts.rates_by_labels()
         return find_age_pattern(self._timeline, sessions, rates, symptom.onset_at, period_s)
 
-    def _by_heartbeat(self, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
-        """Return the deliveries whose receivers can be compared, for each heartbeat in the order of time."""
-        by_heartbeat = defaultdict[HeartbeatId | None, list[tuple[Labels, bool]]](list)
-        for trial in sorted(trials, key=attrgetter("due_at")):
-            if trial.labels.receiver.node == UNKNOWN:
-                is_comparable = is_settled(self._timeline, trial)
-            else:  # the trial names the receiver's node, which is doubtful only around a move
-                moves = self._timeline.moves[trial.route.receiver]
-                is_comparable = all(abs(trial.due_at - at) > SETTLING_S for at in moves)
-            if is_comparable:
-                by_heartbeat[trial.heartbeat].append(_result(trial))
-        return list(by_heartbeat.values())
 
-    def _is_of_present_nodes(self, trial: TrialRecord) -> bool:
-        """Return True if neither canary of a trial may have moved to another node since."""
-        # Just after a move, a heartbeat may have arrived over the replaced session, at the old node. A
-        # missing one has missed both sessions, so it counts at once.
-        doubt_s = 0.0 if trial.shows(Kind.UNDELIVERED) else SETTLING_S
-        receiver_at = self._timeline.moves[trial.route.receiver][-1] + doubt_s
-        return trial.due_at > max(self._timeline.moves[trial.route.sender][-1], receiver_at)
-
-
-def _result(trial: TrialRecord) -> tuple[Labels, bool]:
-    """Return the labels of a delivery, and True if it is missing."""
-    return trial.labels, bool(trial.shows(Kind.UNDELIVERED))
-
-
-def _extent(pattern: Pattern | None) -> int:
+def _node_count(pattern: Pattern | None) -> int:
     """Return how many nodes a pattern describes at least, or -1 without a pattern."""
     if pattern is None:
         return -1

@@ -33,10 +33,10 @@ from canary.judge.place.scope import PROPERTIES, Cells, matches, outside, rated
 from canary.judge.record.rates import NEARLY_ALL, contrast
 from canary.judge.record.trial_record import TrialRecord
 
-ENDS = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
+END_ATTRIBUTES = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
 """The attributes about the canaries and the nodes at the two ends of a route."""
 
-CONTROLS_MIN = dict.fromkeys(PROPERTIES, 3) | dict.fromkeys(ENDS, 1)
+CONTROLS_MIN = dict.fromkeys(PROPERTIES, 3) | dict.fromkeys(END_ATTRIBUTES, 1)
 """How many controls a literal on each attribute needs. Other attributes, such as builds, need none.
 
 Properties need more, because they change with time, and so coincide with a stall more easily."""
@@ -59,8 +59,8 @@ EVIDENCE_MIN = 5.0
 for the rest, to one rate for both. Four failures inside against four successes of the rest reach it."""
 
 CLEAR_CUT_EVIDENCE_MIN = 2.7
-"""The same for a literal on one of the `ENDS`, if all trials of the place have failed. Two failures against
-two successes reach it."""
+"""The same for a literal on one of the `END_ATTRIBUTES`, if all trials of the place have failed. Two failures
+against two successes reach it."""
 
 SAME_TIME_S = 0.05
 """Trials whose due times differ by less than this are simultaneous, such as the probes of one round."""
@@ -102,7 +102,7 @@ class ShownPlaces:
         """Return `scope` if its places with properties are shown. Else find one without those properties."""
         unshown: set[str] = set()
         for place in scope.places:
-            if _properties(place) and not self._is_shown(place, scope, trials):
+            if _properties(place) and not self._review(place, scope, trials):
                 unshown |= _properties(place)
         if not unshown:
             return scope
@@ -117,19 +117,19 @@ class ShownPlaces:
         rules = []
         for rule in scope.rules:
             best, *equivalents = rule.conjunctions
-            if not self._is_shown(best, scope, trials):
+            if not self._review(best, scope, trials):
                 continue
             kept = [best]
             for place in equivalents:
                 adds_no_property = _properties(place) <= _properties(best)
-                if adds_no_property or self._is_shown(place, scope, trials):
+                if adds_no_property or self._review(place, scope, trials):
                     kept.append(place)
             rules.append(replace(rule, conjunctions=tuple(kept)))
         shown = Scope(tuple(rules), scope.outside)
         return shown if len(rules) == len(scope.rules) else rated(shown, cells)
 
-    def _is_shown(self, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord]) -> bool:
-        """Decide whether a place is shown, and remember that.
+    def _review(self, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord]) -> bool:
+        """Return True if a place is shown, and remember the result.
 
         A place without properties stays shown until `forget`. A place with properties is checked again,
         because the rest may have begun to fail.
@@ -174,14 +174,15 @@ class ShownPlaces:
             return False
         inside = self._results(trials, in_place)
         rest = self._results(trials, outside(scope.places, in_wider_place))
-        if self._kind is Kind.LATE and attribute in PROPERTIES and _rate(rest).share >= SLOW_REST_MAX:
+        blames_property_for_slowdown = self._kind is Kind.LATE and attribute in PROPERTIES
+        if blames_property_for_slowdown and _rate(rest).share >= SLOW_REST_MAX:
             return False
         if place in self._shown and not _fails_too(rest, inside):
             return True  # earlier controls have shown it, and nothing contradicts them
         controls = _controls(inside, rest)
-        return _have_worked(controls, inside, attribute) and _is_beyond_chance(
-            inside, rest, controls, attribute
-        )
+        if not _have_worked(controls, inside, attribute):
+            return False
+        return _is_beyond_chance(inside, rest, controls, attribute)
 
     def _results(self, trials: Iterable[TrialRecord], labels: Set[Labels]) -> list[_HeartbeatResult]:
         """Return the result of each heartbeat or other trial with these labels, oldest first."""
@@ -213,7 +214,7 @@ def _is_beyond_chance(inside: _Results, rest: _Results, controls: _Results, attr
     if _fails_too(rest, inside):
         # Only the controls are compared. The rest may have all its successes at times when nothing failed.
         return contrast(inside_rate, _rate(controls)) >= EVIDENCE_MIN
-    is_clear_cut = inside_rate.share == 1 and attribute in ENDS
+    is_clear_cut = inside_rate.share == 1 and attribute in END_ATTRIBUTES
     return contrast(inside_rate, _rate(rest)) >= (CLEAR_CUT_EVIDENCE_MIN if is_clear_cut else EVIDENCE_MIN)
 
 
