@@ -31,7 +31,7 @@ def lost_nodes(timeline: Timeline, shard: str, from_at: float, until_at: float) 
     first_gaps: dict[str, Gap] = {}
     for gap in timeline.gaps[shard]:
         has_broken = from_at <= gap.first.at <= until_at and not gap.first.is_orderly
-        was_reached = gap.node_back_at < inf or gap.node in connected
+        was_reached = gap.is_node_back or gap.node in connected
         if has_broken and not was_reached and gap.node != UNKNOWN:
             first_gaps.setdefault(gap.node, gap)
     return [
@@ -47,7 +47,7 @@ def may_return(timeline: Timeline, shard: str, node: str, since_at: float, now: 
     twice its longest absence has passed since it last stopped.
     """
     gaps = [gap for gap in timeline.gaps[shard] if gap.node == node and gap.first.at > since_at]
-    absences_s = [gap.node_back_at - gap.first.at for gap in gaps if gap.node_back_at < inf]
+    absences_s = [gap.node_back_at - gap.first.at for gap in gaps if gap.is_node_back]
     if not absences_s:
         return False
     return now < gaps[-1].first.at + 2 * max(absences_s)

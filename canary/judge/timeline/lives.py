@@ -108,9 +108,8 @@ class NodeLives:
 
         `follows_close` is True if the chat has closed the canary's previous session.
         """
-        self._note_running(
-            self._meet(shard, node, at, is_new=follows_close and shard not in self._listed), at
-        )
+        is_new = follows_close and shard not in self._listed
+        self._note_running(self._meet(shard, node, at, is_new), at)
 
     def note_closed(self, shard: str, node: str, at: float, is_orderly: bool) -> None:
         """Record that a node has ended the last session that a canary had there."""

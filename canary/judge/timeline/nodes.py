@@ -29,8 +29,8 @@ class Node:
     """When it last ended a session, as it does when it stops."""
     watched_from_at: float = inf
     """Since when members have been on it, without a break of more than `UNWATCHED_S`."""
-    left_at: float = -inf
-    """When a member last left it."""
+    tested_until_at: float = -inf
+    """When the last session of a member that has tested it was ended or replaced."""
 
 
 class ShardNodes(dict[str, Node]):
@@ -45,7 +45,7 @@ class ShardNodes(dict[str, Node]):
     def forget(self, before_at: float, in_use: Iterable[str]) -> None:
         """Drop the nodes that are not `in_use`, and have had no session since this time."""
         for name in self.keys() - in_use:
-            if max(self[name].seen_at, self[name].left_at) < before_at:
+            if max(self[name].seen_at, self[name].tested_until_at) < before_at:
                 del self[name]
 
 

@@ -104,11 +104,11 @@ def _restart_ends_at(timeline: Timeline, gap: Gap, now: float) -> float:
     It is inf while the restart may still be going on, so that all later calls are excused. It is -inf if the
     node has stayed down, so that none is.
     """
-    if gap.node_back_at < inf:
+    if gap.is_node_back:
         return gap.node_back_at
     if may_be_restarting(timeline, gap, now):
         return inf
-    is_replaced = gap.first.is_orderly and gap.until_at < inf  # the canary has moved to another node
+    is_replaced = gap.first.is_orderly and not gap.is_open  # the canary has moved to another node
     return gap.until_at if is_replaced else -inf
 
 
@@ -125,7 +125,7 @@ def was_node_away(timeline: Timeline, canary: CanaryName, since_at: float) -> bo
     for gap in gaps:
         if not gap.failed_attempts_at or gap.until_at <= from_at:
             continue  # no attempt to reconnect has failed, or that was too long ago
-        is_back = gap.until_at < inf
+        is_back = not gap.is_open
         if is_back or since_at < gap.failed_attempts_at[0] + SLOW_RESTART * timeline.restart_s:
             return True
     lost_sessions = {gap.session for gap in gaps}

@@ -79,9 +79,7 @@ def rollout_of(
     # use a new node.
     may_suspect = now_wall <= failure.opened_wall + SUSPECTING_S
     if may_suspect and not (rollout and rollout.is_suspect):
-        failed_nodes = {node for path in failed_paths for node in path}
-        causes = [change for change in changes if _may_be_cause(change, failure, failed_nodes)]
-        rollout = _rollout_from(timeline, causes) or rollout
+        rollout = _rollout_from(timeline, _possible_causes(changes, failure, failed_paths)) or rollout
     if rollout is None or not rollout.starts:
         return rollout
 
@@ -92,7 +90,8 @@ def rollout_of(
     if may_suspect and _is_to_blame(rollout, failure, failed_paths):
         rollout = replace(rollout, is_suspect=True)
     # If the failure is that sessions are lost, new nodes that disappear are its symptom, and no rollback.
-    if failure.kind is Kind.DETACHED or not _is_undone(timeline, rollout, all_starts):
+    is_undone = failure.kind is not Kind.DETACHED and _is_undone(timeline, rollout, all_starts)
+    if not is_undone:
         return replace(rollout, undone_wall=None)
     return replace(rollout, undone_wall=rollout.undone_wall or now_wall)
 
@@ -138,7 +137,8 @@ def _is_one_bad_node(rollout: NodeRollout, failure: FailureRecord, failed_paths:
     in_each_failure = started.intersection(*failed_paths)
     # The new nodes are pods, and no ReplicaSet is new. So older pods have the same settings.
     has_old_replica_set = not rollout.replica_set and all(map(replica_set_of, started))
-    return have_worked and bool(in_each_failure) and (len(started) > 1 or has_old_replica_set)
+    has_nodes_with_same_settings = len(started) > 1 or has_old_replica_set
+    return have_worked and bool(in_each_failure) and has_nodes_with_same_settings
 
 
 def _has_new_build(timeline: Timeline, failure: FailureRecord, from_wall: float) -> bool:
@@ -147,6 +147,13 @@ def _has_new_build(timeline: Timeline, failure: FailureRecord, from_wall: float)
     )
     # A canary must reconnect to see a change, so it may see one up to `AFTER_S` after its first effect.
     return any(from_wall <= deploy.wall <= failure.onset_wall + AFTER_S for deploy in deploys)
+
+
+def _possible_causes(
+    changes: Sequence[NodeChange], failure: FailureRecord, failed_paths: Collection[Path]
+) -> list[NodeChange]:
+    failed_nodes = {node for path in failed_paths for node in path}
+    return [change for change in changes if _may_be_cause(change, failure, failed_nodes)]
 
 
 def _may_be_cause(change: NodeChange, failure: FailureRecord, failed_nodes: Collection[str]) -> bool:

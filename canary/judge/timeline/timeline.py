@@ -68,6 +68,14 @@ class Gap:
         return self.session.node if self.session else UNKNOWN
 
     @property
+    def is_open(self) -> bool:
+        return self.until_at == inf
+
+    @property
+    def is_node_back(self) -> bool:
+        return self.node_back_at < inf
+
+    @property
     def is_silence(self) -> bool:
         """True if the session got no data. Canary itself gives up such a session."""
         is_given_up = self.first.code is not None and self.first.code.error_class is ErrorClass.TIMEOUT
@@ -153,7 +161,7 @@ class Timeline:
         return max((session.at if session else inf for session in sessions), default=-inf)
 
     def open_gaps(self, shards: Collection[str]) -> list[Gap]:
-        return [gap for gap in self.last_gaps.values() if gap.until_at == inf and gap.canary.shard in shards]
+        return [gap for gap in self.last_gaps.values() if gap.is_open and gap.canary.shard in shards]
 
     # --- nodes
 
@@ -181,7 +189,7 @@ class Timeline:
         if node is None or any(self.last_node_of(canary.name) == name for canary in self.serving(shard)):
             return inf
         if shard not in self.balanced:
-            return max(node.seen_at, node.closed_at, node.left_at)
+            return max(node.seen_at, node.closed_at, node.tested_until_at)
         return node.closed_at if node.closed_at > node.seen_at else inf
 
     def has_gone(self, shard: str, node: str) -> bool:
@@ -204,10 +212,9 @@ class Timeline:
         self._sessions.setdefault(canary.name, deque(maxlen=SESSIONS_KEPT))
         ended = self._open.pop(canary.name, None)
         last_gap = self.last_gaps.get(canary.name)
-        open_gap = last_gap if last_gap and last_gap.until_at == inf else None
-        # `left_at` is the time up to which the node was tested.
+        open_gap = last_gap if last_gap and last_gap.is_open else None
         if ended and canary.member and _has_tested_node(ended, fact):
-            self.nodes[canary.shard].use(ended.node).left_at = fact.at
+            self.nodes[canary.shard].use(ended.node).tested_until_at = fact.at
         if isinstance(fact, Detached):
             self._detach(canary, fact, ended, open_gap)
             return
@@ -261,11 +268,13 @@ class Timeline:
     def _note_reached(self, canary: Canary, fact: Attached, has_stayed: bool) -> None:
         """Record that the node of a new session is back, and since when members have tested it."""
         node = self.nodes[canary.shard].use(fact.node)
-        was_unwatched = fact.at > node.left_at + UNWATCHED_S and not self._has_member(canary.shard, fact.node)
+        was_unwatched = fact.at > node.tested_until_at + UNWATCHED_S and not self._has_member(
+            canary.shard, fact.node
+        )
         if canary.member and not has_stayed and was_unwatched:
             node.watched_from_at = fact.at
         for gap in self.gaps[canary.shard]:
-            if gap.node_back_at == inf and gap.node == fact.node:
+            if not gap.is_node_back and gap.node == fact.node:
                 gap.node_back_at = fact.at
 
     def _has_member(self, shard: str, node: str) -> bool:
