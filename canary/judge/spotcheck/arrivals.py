@@ -44,7 +44,8 @@ def heartbeat_reach(result: SpotCheckResult, shard: str) -> HeartbeatReach:
 def is_all_repeated(result: SpotCheckResult, shard: str) -> bool:
     """Return True if heartbeats arrived on this shard, and all of them more than once.
 
-    The copy of a sender's last heartbeat may come after the end of the check, so one repetition on each route is enough.
+    The copy of a sender's last heartbeat may come after the end of the check, so one repetition on each
+    route is enough.
     """
     arrived = [settled for settled in _settled_on(result, shard) if settled.verdict in ARRIVED]
     repeated = {settled.route for settled in arrived if Flag.DUPLICATED in settled.flags}

@@ -12,16 +12,16 @@ from msgspec import Struct
 
 
 class LatencyLimit(NamedTuple):
-    """The highest latency that the user accepts for a percentile of the deliveries, such as 300 ms for the p95."""
+    """The highest latency that the user accepts for a percentile of the deliveries, such as the p95."""
 
     percentile: int
     limit_s: float
 
     @property
     def deliveries_min(self) -> int:
-        """The number of deliveries that are needed to compute the percentile of this limit, such as 20 for p95.
+        """The number of deliveries that this percentile needs, such as 20 for p95.
 
-        With fewer, the percentile would be the slowest delivery, and a single slow one would exceed the limit.
+        With fewer, it would be the slowest delivery, and a single slow one would exceed the limit.
         """
         return 100 // (100 - self.percentile)
 
@@ -47,7 +47,7 @@ class MeasuredLatency(Struct, frozen=True):
 def measure_latencies(
     latencies: Mapping[str, Sequence[float]], limits: Sequence[LatencyLimit]
 ) -> list[MeasuredLatency]:
-    """Compute the percentiles that `limits` names for each shard. `latencies` has each shard's latencies in seconds."""
+    """Compute the percentiles of `limits` for each shard. `latencies` are by shard, in seconds."""
     return [
         MeasuredLatency(
             shard=shard,

@@ -12,7 +12,7 @@ from canary.judge.spotcheck.latency import median_ms
 AMBIGUOUS = frozenset({Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE, Kind.UNREADABLE})
 """Kinds of failure that a fault of this machine's own network can cause as well.
 
-They count against the shard only if this network has worked in the same check: see `SpotCheckResult.has_network`.
+They count against the shard only if that network has worked in the check (`SpotCheckResult.has_network`).
 """
 
 
@@ -24,7 +24,7 @@ class SilentNode(Struct, frozen=True):
 
 
 def silent_nodes(canaries: Iterable[Canary], troubles: Container[CanaryName]) -> list[SilentNode]:
-    """Return the configured nodes on which no canary has a session. `troubles` names the canaries without one."""
+    """Return the configured nodes on which all canaries are in `troubles`, and so have no session."""
     nodes = {canary.name: SilentNode(canary.shard, canary.node) for canary in canaries if canary.node}
     reached = {node for name, node in nodes.items() if name not in troubles}
     return [node for node in dict.fromkeys(nodes.values()) if node not in reached]
@@ -40,7 +40,7 @@ class MatrixPlace(NamedTuple):
 
 
 class SpotCheckCell(Struct, frozen=True):
-    """A cell of the table of deliveries: verdicts and median latency from one node to one region's receivers on another."""
+    """The verdicts and the median latency from one node to the receivers of one region on one node."""
 
     shard: str
     sender_node: str
@@ -51,7 +51,7 @@ class SpotCheckCell(Struct, frozen=True):
     verdicts: dict[str, int]
     flags: dict[str, int]
     latency_ms: float | None
-    """Median of the delivered heartbeats, measured from the intended send time; None if none was delivered."""
+    """Median of the delivered heartbeats, from the intended send time. None if none was delivered."""
     is_slow: bool = False
 
     @property
@@ -66,7 +66,7 @@ class SpotCheckCell(Struct, frozen=True):
 
     @property
     def is_failing(self) -> bool:
-        """True if the shard caused the failure of at least one delivery. Other failures may be due to this machine's network."""
+        """True if a delivery has a failure that only the shard can cause, unlike the `AMBIGUOUS` ones."""
         return any(kind.value in self.failures for kind in Kind if kind not in AMBIGUOUS)
 
 
