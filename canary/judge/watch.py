@@ -16,6 +16,7 @@ verdict, an alarm or a changed incident. The main path is:
     BlindDetector       reports that a fault of the agent keeps it from testing
     AvailabilityMeter   counts the deliveries
     ShardFacts          adds to a failure what the diagnosis does not have, such as the topology
+    TextRows            adds the results of the heartbeats to the incidents of functions and of accounts
     Roster              follows the *reserve*: canaries that serve only while a shard has further nodes
 
 Pass each fact to `observe`, and call `advance` at `next_deadline`. Both return the findings that follow.
@@ -83,6 +84,7 @@ from canary.judge.probes.budget import detection_of_text
 from canary.judge.record.measuring.heartbeats import Measuring
 from canary.judge.roster import Roster
 from canary.judge.shard_facts import ShardFacts
+from canary.judge.text_rows import TextRows
 from canary.judge.too_few_nodes import TooFewNodes
 from canary.judge.users import UserWatch
 from canary.plan import Plan
@@ -168,6 +170,7 @@ class Watch:
             make_diagnosis=make_diagnosis,
             separates_shards=_has_destination_for_subset(config, self._shards),
         )
+        self._text_rows = TextRows(self._pager.diagnosis.guard, owner.failures)
         self._crashes = Crashes(self._pager.timeline)
         self._detector = self._pager.detector
         self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)
@@ -326,7 +329,7 @@ class Watch:
         self._too_few.advance(now)
         # An incident opens after its alarm, and is resolved before its shard is well again.
         findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
-        findings += map(self._pager.with_rows, self._owner.advance(now))
+        findings += map(self._text_rows.added_to, self._owner.advance(now))
         findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
         findings += self._blind.advance(now)
         self._pass_to_meter(findings)
@@ -335,7 +338,7 @@ class Watch:
         else:
             findings += self._meter.advance(now)
         findings += self._probes.advance(now, findings)
-        findings += map(self._pager.with_rows, self._owner.advance(now))  # the failures of functions
+        findings += map(self._text_rows.added_to, self._owner.advance(now))  # the failures of functions
         return findings
 
     def _excuse_missing_results(self, now: float) -> None:
