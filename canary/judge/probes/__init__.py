@@ -8,20 +8,22 @@ makes probes, and a *group* is one function on one shard.
                            |          '-> Probed
                            '-> Pace -> ProbesDue
 
-| module          | job                                                                                |
-| --------------- | ---------------------------------------------------------------------------------- |
-| `probing_watch` | passes each fact to the judge of its function                                      |
-| `guarded`       | reports the probes as not judged after a bug in it                                 |
-| `function`      | that judge, which joins the steps of the diagram                                   |
-| `results`       | collects one `Probed` for each probe, which shows what happened                    |
-| `health`        | what the heartbeats show about failures of text and about restarts                 |
-| `excuses`       | removes the failures that a restart or a failure of text explains, before they page |
-| `pace`          | asks for extra probes after a failure                                              |
-| `short_form`    | decides whether the short extra probes of catch-up count                           |
-| `translation`   | turns a failure of the pager into one of the function, and back                    |
-| `accounts`      | reports the users of the probes that fail as accounts                              |
-| `delays`        | how soon a function that stops raises its alert, for `canary config`               |
-| `budget`        | shares the budgets of false alarms                                                 |
+    probing_watch    passes each fact to the judge of its function
+    guarded          reports the probes as not judged after a bug in it
+    function         that judge, which joins the steps of the diagram
+    results          collects one `Probed` for each probe, which shows what happened
+    health           what the heartbeats show about failures of text and about restarts
+    causes           whether these, or a failing account, explain a failed probe
+    excuses          removes the failures that they explain, before they page
+    held_calls       delays a refused call until a restart would have shown
+    pace             asks for extra probes after a failure
+    latest_results   whether the function fails now, for the pace
+    ticks            the moments at which extra probes begin
+    short_form       decides whether the short extra probes of catch-up count
+    translation      turns a failure of the pager into one of the function, and back
+    accounts         reports the users of the probes that fail as accounts
+    delays           how soon a function that stops raises its alert, for `canary config`
+    budget           shares the budgets of false alarms
 
 The alarms of a function do not leave this package, because an `Alarm` is the state of a shard's heartbeats.
 """

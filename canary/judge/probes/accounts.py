@@ -9,11 +9,12 @@ After a test, a user can be:
 
 A failing or deaf user starts `UserWatch.survey`, which tests the shard's spare accounts for comparison. Such
 a user also *excuses* its probes: their failures do not count against the function. For that, this module
-keeps `failing_users` and `deaf_users` in `TextHealth`, and `excuses.py` reads them.
+keeps `failing_users` and `deaf_users` in `TextHealth`, and `causes.py` reads them.
 """
 
 from collections.abc import Iterable, Mapping
 from math import inf
+from typing import NamedTuple
 
 from canary.events import Canary, CanaryName, Visited
 from canary.functions import Trait
@@ -39,6 +40,13 @@ DEAF_S = 240.0
 only while the shard has an incident about users."""
 
 
+class _Deafness(NamedTuple):
+    """The times of a user's first and last unconfirmed test."""
+
+    first_at: float
+    last_at: float
+
+
 class ProbeAccounts:
     """Pass each `Visited` to `observe`. It keeps `failing_users` of each shard up to date."""
 
@@ -51,8 +59,8 @@ class ProbeAccounts:
         """Since when each user fails without another explanation."""
         self._reported_at: dict[CanaryName, float] = {}
         """The time of the last failure of each reported user."""
-        self._deaf: dict[Canary, tuple[float, float]] = {}
-        """The first and the last unconfirmed failure of each user, in the shards with spare users."""
+        self._deaf: dict[Canary, _Deafness] = {}
+        """Only the users of shards that have spare users."""
 
     def observe(self, visit: Visited) -> str | None:
         """Record the test of an account. A visit of a user that makes no probes is ignored.
@@ -116,8 +124,8 @@ class ProbeAccounts:
 
     def _note_deaf(self, user: Canary, at: float) -> None:
         if self._users.has_spares(user.shard):
-            first_at, _ = self._deaf.get(user, (at, at))
-            self._deaf[user] = first_at, at
+            first_at = self._deaf[user].first_at if user in self._deaf else at
+            self._deaf[user] = _Deafness(first_at, at)
             self._users.survey(user.shard, at)
 
     def _clear(self, user: Canary, visit: Visited) -> None:

@@ -1,7 +1,7 @@
 """Shares the budgets of false alarms between the heartbeats and the functions.
 
-Rates of false alarms add up, however the functions depend on each other. So the heartbeats keep `TEXT_SHARE` of both budgets, and the
-functions of all shards share the rest equally.
+Rates of false alarms add up, however the functions depend on each other. So the heartbeats keep `TEXT_SHARE`
+of both budgets, and the functions of all shards share the rest equally.
 
 A budget is the mean time between two false alarms. There is one for pages, and one for the earlier warning
 SUSPECT. A function with a hundredth of a budget of one year may page falsely once in 100 years.
@@ -28,7 +28,8 @@ PROBE_WEIGHTS = dict.fromkeys(WEIGHTS, 0.0) | {
 }
 """Each kind's share of a function's budget.
 
-A round takes about a minute. So refusals have nearly the weight of losses: with less, their page would come a round later."""
+A round takes about a minute. So refusals have nearly the weight of losses: with less, their page would come a
+round later."""
 
 SUSPECT_ROUNDS_MIN = 2 * HEALTHY / SUSPECT_ENDS
 """The lowest budget for SUSPECT, in rounds. Below half of this, a healthy shard would never leave that state.
@@ -36,7 +37,8 @@ SUSPECT_ROUNDS_MIN = 2 * HEALTHY / SUSPECT_ENDS
 A higher budget only makes false alarms rarer."""
 
 LOSS_SHARE = 0.5
-"""The share of `tolerated_loss` with which a function is judged. Three failures in a row then page on up to ten shards."""
+"""The share of `tolerated_loss` with which a function is judged. Three failures in a row then page on up to
+ten shards."""
 
 
 def detection_of_text(configured: Detection, period_s: float) -> Detection:
@@ -45,14 +47,15 @@ def detection_of_text(configured: Detection, period_s: float) -> Detection:
 
 
 def detection_of_function(configured: Detection, group: ProbeGroup, groups: int) -> Detection:
-    """Return the settings for one function on one shard. `groups` is the number of such pairs in the agent."""
+    """Return the settings for one function on one shard. `groups` counts such pairs in the agent."""
     function = group.function
     tolerated_loss = LOSS_SHARE * configured.tolerated_loss
     share = (1 - TEXT_SHARE) / groups
     hold_s = configured.resolve_hold_s
     if group.has_extra_probes:
-        # A healthy shard has extra rounds too, after a tolerated loss or refusal. Each of them could raise a false alarm.
-        # `failing_share` of its rounds have such a failure, and each is followed by `QUICK_PROBES + 1` more.
+        # A healthy shard has extra rounds too, after a tolerated loss or refusal. Each of them could raise a
+        # false alarm. `failing_share` of its rounds have such a failure, and each is followed by
+        # `QUICK_PROBES + 1` more.
         failing_share = min(2 * len(group.routes) * tolerated_loss, 1.0)
         share /= 1 + (QUICK_PROBES + 1) * failing_share
     else:  # only the regular probes can show a relapse

@@ -16,7 +16,8 @@ from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 
 HANDLING_S = 2.0
-"""The time that the agent itself adds: to request the extra probes, and to join the incidents of several functions."""
+"""The time that the agent itself adds: to request the extra probes, and to join the incidents of several
+functions."""
 
 ROUNDS_MAX = 1000
 """A limit for settings with which no loss ever pages."""
@@ -24,7 +25,7 @@ ROUNDS_MAX = 1000
 
 @dataclass(frozen=True, slots=True)
 class FunctionDelay:
-    """The mean time from the moment at which the results of a function stop arriving on every node of a shard to its alert."""
+    """The mean time until the alert, after the results of a function stop arriving on all nodes."""
 
     shard: str
     function: str

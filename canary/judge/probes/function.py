@@ -58,10 +58,12 @@ from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
 from canary.judge.probes.budget import PROBE_WEIGHTS, detection_of_function
+from canary.judge.probes.causes import OtherCauses
 from canary.judge.probes.excuses import Excuses
 from canary.judge.probes.health import TextHealth
-from canary.judge.probes.pace import REFUSED_S, Pace, ProbeState
-from canary.judge.probes.results import Results, is_failed_call, probe_of, route_of
+from canary.judge.probes.latest_results import ProbeState
+from canary.judge.probes.pace import REFUSED_S, Pace
+from canary.judge.probes.results import OpenProbe, Results, is_failed_call, probe_of, route_of
 from canary.judge.probes.translation import FailureTranslation
 from canary.judge.record.measuring.heartbeats import Measuring
 from canary.probe_plan import ProbeGroup
@@ -126,7 +128,8 @@ class FunctionWatch:
         )
         self._results = Results(group, owner.wall_offset_s)
         self._results.has_worked = function.name in owner.memory.functions.get(group.shard, ())
-        self._excuses = Excuses(group, health, detection.session_down_s, is_brief)
+        self._causes = OtherCauses(group, health, detection.session_down_s)
+        self._excuses = Excuses(group, self._causes, detection.session_down_s, is_brief)
         self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session while their result was overdue."""
@@ -154,7 +157,6 @@ class FunctionWatch:
         # Extra probes are much closer together than the period, and each refused one must count.
         self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
         self._advanced_at = -inf
-        """The time of the last `advance`, or -inf before the first."""
         self._last_stall = Stalled(-inf, 0.0)
 
     def observe(self, fact: ProbeFact | Attached | Stalled) -> None:
@@ -175,7 +177,7 @@ class FunctionWatch:
 
     def advance(self, now: float) -> list[Probed | ProbesDue]:
         """Report the failures, and return the results and the extra probes that are due."""
-        if self._advanced_at == -inf:
+        if not self._has_advanced:
             # Without this, a function whose users never try to connect would not become `unmeasured`.
             self._ledger.start_periods(now)
         self._advanced_at = now
@@ -187,21 +189,26 @@ class FunctionWatch:
         self._follow(self._ledger.advance_all(now))
         results = self._report_results(now)
         self._pager.advance(now)
-        return [*results, *self._pace.advance(now, bool(self._pager.paging), self._health.new_build_at)]
+        has_incident = bool(self._pager.paging)
+        return [*results, *self._pace.advance(now, has_incident, self._health.new_build_at)]
 
     def next_deadline(self) -> float:
         """Return when to call `advance` next. The first call is due at once."""
-        if self._advanced_at == -inf:
+        if not self._has_advanced:
             return -inf
         deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
         evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + PAUSE_S)
         return min(evaluate_at, self._pace.due_at, self._excuses.due_at, self._results.due_at)
 
+    @property
+    def _has_advanced(self) -> bool:
+        return self._advanced_at > -inf
+
     def _is_excused_by_page(self, now: float) -> bool:
         """Return True if the shard's heartbeats page, and a failure on one of the routes would be excused."""
         if not self._health.paging:
             return False
-        return any(self._excuses.is_explained(route, now) for route in self._group.routes)
+        return any(self._causes.is_explained(route, now) for route in self._group.routes)
 
     def _report_results(self, now: float) -> list[Probed]:
         results = self._results.report(now)
@@ -219,7 +226,7 @@ class FunctionWatch:
         unexplained = set()
         for observation in result.observations:
             route = route_of(result, observation)
-            if observation.failed and not self._excuses.is_explained(route, result.due_at):
+            if observation.failed and not self._causes.is_explained(route, result.due_at):
                 unexplained.add(observation.failed)
         if not unexplained:
             return ProbeState.FAILED if result.id in self._interrupted else ProbeState.CLEAR
@@ -295,7 +302,7 @@ class FunctionWatch:
         if excused.cause is Excuse.RESTART and was_overdue:
             self._interrupted.add(probe_id)
             route = Route(CanaryName(probe.sender.canary), excused.receiver)
-            if not self._excuses.covers_lost_session(route, probe.due_at):
+            if not self._excuses.try_excuse_lost_session(route, probe.due_at):
                 return  # the result is missed at the deadline
         # A probe with an outsider tests that the outsider gets nothing. Without that user it proves nothing.
         users = list(probe.users) if excused.receiver in probe.outsiders else [excused.receiver]
@@ -326,14 +333,15 @@ class FunctionWatch:
         # The chat has accepted the message, and refuses a later call, such as the search for it. No `Refused`
         # follows.
         if self._results.has_worked:
-            sender = self._ledger.place_of_send(probe.sender)
-            route = Route(CanaryName(sender.canary), CanaryName(sender.canary))
-            labels = Labels(self._group.shard, sender, sender)
-            refusal = Trial(
-                Aspect.SEND, Kind.REJECTED, route, probe.due_at, step.at, labels, probe_id, step.error
-            )
-            self._follow([refusal])
+            self._follow([self._refusal(probe_id, probe, step)])
         self._void(probe_id, step.at, step.error)
+
+    def _refusal(self, probe_id: HeartbeatId, probe: OpenProbe, step: ProbeStep) -> Trial:
+        """Return a failed step as the finding that the ledger makes of a refused send."""
+        sender = self._ledger.place_of_send(probe.sender)
+        route = Route(CanaryName(sender.canary), CanaryName(sender.canary))
+        labels = Labels(self._group.shard, sender, sender)
+        return Trial(Aspect.SEND, Kind.REJECTED, route, probe.due_at, step.at, labels, probe_id, step.error)
 
     def _void(self, probe_id: HeartbeatId, at: float, reason: str, cause: Excuse | None = None) -> None:
         """Let the results that the probe still awaits count neither for nor against the function.
@@ -349,6 +357,7 @@ class FunctionWatch:
         self._pager.observe(fact)
 
     def _follow(self, findings: Iterable[Finding | Batch]) -> None:
+        """Pass findings of the ledger through `Results` and `Excuses` to the pager."""
         # The results get the findings first: they show a failure also if it is excused and does not page.
         # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
         addressed = self._results.observe(flat(findings))

@@ -1,7 +1,7 @@
 """Records the failures of a shard's heartbeats and sessions that can explain a failed probe.
 
 *Text* means the heartbeats, as opposed to the functions. A *call* is the renewal of a session, or a read of
-the store or the replay. `probing_watch.py` records what happens with the `note_` methods. `excuses.py` and
+the store or the replay. `probing_watch.py` records what happens with the `note_` methods. `causes.py` and
 `accounts.py` ask with the `has_` and `have_` methods, whose `since_at` is when the failed probe or test
 began.
 
@@ -26,6 +26,7 @@ must work after a bug has discarded the other. It reads sessions and restarts fr
 from collections.abc import Collection, Iterable, Iterator
 from itertools import pairwise
 from math import inf
+from typing import NamedTuple
 
 from canary.config import Config
 from canary.events import Aspect, Canary, CanaryName, Kind, Live, Outcome, Trial, Tried
@@ -49,6 +50,13 @@ CALLS_PAGE_S = 180.0
 REMEMBERED_PERIODS, REMEMBERED_S = 30, 60.0
 """While text pages, a failed heartbeat explains probes for the longer of these times. The failure may hit
 only a share of the heartbeats, so the next one to fail can be long in coming."""
+
+
+class _Series(NamedTuple):
+    """Failed calls of one kind that are less than `CALLS_PAGE_S` apart."""
+
+    first_at: float
+    last_at: float
 
 
 class TextHealth:
@@ -82,8 +90,8 @@ class TextHealth:
         """The kinds of failure of text that page now."""
         self._failing_until: dict[Kind, float] = {}
         """Until when the alarm of each kind explains probes. Infinite while it pages."""
-        self._failed_calls: dict[Kind, tuple[float, float]] = {}
-        """For each kind, the times of the first and the last call in the latest series of failed ones."""
+        self._failed_calls: dict[Kind, _Series] = {}
+        """The latest series of each kind."""
         self._missed_at: dict[tuple[str, str], float] = {}
         """When a heartbeat last failed to arrive, by its two nodes."""
         self._unaccepted_at: dict[str, float] = {}
@@ -119,10 +127,11 @@ class TextHealth:
         if not call.error or is_canarys_fault:
             return
         kind = CALL_RULES[call.aspect].kind
-        first_at, last_at = self._failed_calls.get(kind, (-inf, -inf))
-        if call.at >= last_at + CALLS_PAGE_S:
-            first_at = call.at  # a new series of failures begins
-        self._failed_calls[kind] = first_at, call.at
+        series = self._failed_calls.get(kind)
+        if series is not None and call.at < series.last_at + CALLS_PAGE_S:
+            self._failed_calls[kind] = _Series(series.first_at, call.at)
+        else:
+            self._failed_calls[kind] = _Series(call.at, call.at)
 
     @property
     def new_build_at(self) -> float:
@@ -134,27 +143,24 @@ class TextHealth:
                     changed_at = max(changed_at, new.at)
         return changed_at
 
-    def have_messages_failed(self, sender: str, receiver: str, since_at: float) -> bool:
-        """Return True if any failure of text explains a probe from the node `sender` to the node `receiver`.
+    def have_messages_failed(self, from_node: str, to_node: str, since_at: float) -> bool:
+        """Return True if any failure of text explains a probe between these nodes.
 
         That is an alarm of the whole shard, a lost session or a failed send at either node, or `has_missed`.
         """
         if any(_explains_whole_shard(kind) for kind in self._kinds_since(since_at)):
             return True
         # A node without a session gets no heartbeats, so none fails there. Its refused canary counts instead.
-        if Kind.DETACHED in self.paging and self._is_canary_refused_at((sender, receiver)):
+        if Kind.DETACHED in self.paging and self._is_canary_refused_at((from_node, to_node)):
             return True
-        unaccepted_at = max(self._unaccepted_at.get(node, -inf) for node in (sender, receiver))
+        unaccepted_at = max(self._unaccepted_at.get(node, -inf) for node in (from_node, to_node))
         if since_at < unaccepted_at + self._remembered_s:
             return True
-        return self.has_missed(sender, receiver, since_at)
+        return self.has_missed(from_node, to_node, since_at)
 
-    def has_missed(self, sender: str, receiver: str, since_at: float) -> bool:
-        """Return True if a heartbeat from the node `sender` has missed the node `receiver`.
-
-        Misses count from `_remembered_s` before `since_at` on.
-        """
-        return since_at < self._missed_at.get((sender, receiver), -inf) + self._remembered_s
+    def has_missed(self, from_node: str, to_node: str, since_at: float) -> bool:
+        """Return True if a heartbeat between these nodes was missed after `since_at` - `_remembered_s`."""
+        return since_at < self._missed_at.get((from_node, to_node), -inf) + self._remembered_s
 
     def has_needed_call_failed(self, traits: Trait, since_at: float) -> bool:
         """Return True if calls that a function with these traits needs have failed since that time."""

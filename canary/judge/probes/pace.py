@@ -16,30 +16,24 @@ result has changed. There are three exceptions to the table:
   that wait, so they count only once one of them has failed too. Until then, only the quick ones are made.
   Afterwards the regular probes are short too, while the pace is raised. `short_form.py` keeps that state.
 
-The rows follow from `_is_failing`, `_has_incident` and `_located_at`. `_update_failing` begins the quick
-probes, and `_next_at` decides the rest.
-
-`Pace.advance` returns the requests (`ProbesDue`). The budget of the shard (`canary.fleet.extra`) may delay
-any extra probe.
+`LatestResults` decides whether the function fails. `Pace.advance` returns the requests (`ProbesDue`), at the
+times of `ticks.py`. The budget of the shard (`canary.fleet.extra`) may delay any extra probe.
 """
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from enum import Enum, auto
-from math import floor, inf
+from math import inf
 
 from canary.events import CanaryName, HeartbeatId, Probed, ProbesDue, Route
 from canary.functions import Reach, Trait
-from canary.judge.probes.results import OpenProbe, route_of
+from canary.judge.probes.latest_results import LatestResults, ProbeState
+from canary.judge.probes.results import OpenProbe
 from canary.judge.probes.short_form import ShortForm
+from canary.judge.probes.ticks import TICK_S, tick_from
 from canary.probe_plan import ProbeGroup
 
-QUICK_PROBES, QUICK_S = 3, 5.0
+QUICK_PROBES, QUICK_S = 3, TICK_S
 """The number of quick probes, and the usual time between them."""
-
-TICK_S = QUICK_S
-"""The mean time between two *ticks*, the only moments at which extra probes begin; see `_tick_from`."""
 
 REQUEST_S = QUICK_S
 """A probe that is sent within this time after a request is taken to be the requested one."""
@@ -68,41 +62,16 @@ REFUSALS_MAX = 4
 """After so many refusals in a row a prober makes no extra probe. Three refusals are enough for a page, except
 in an agent with very many shards, where each has less of the budget of false alarms."""
 
-GOLDEN = (5**0.5 - 1) / 2
-"""Multiples of the golden ratio give irregular fractions without random numbers."""
-
-
-class ProbeState(Enum):
-    """The result of a probe, as far as it decides the pace."""
-
-    CLEAR = auto()
-    """It has worked, or it shows nothing about the function."""
-    FAILED = auto()
-    REFUSED = auto()
-    """One of its calls got an error or no answer."""
-
 
 @dataclass(slots=True)
 class _Prober:
+    name: CanaryName
     paced_from_at: float = -inf
     """The gap to its next extra probe counts from here: its last request, or its last regular probe."""
     sent_at: float = -inf
     """When its last probe was sent. The fleet ignores a request while the prober is busy."""
-    decided_at: float = -inf
-    """When the newest of its probes that have a result was sent."""
-    state: ProbeState = ProbeState.CLEAR
-    """The result of that probe."""
-    refusals: int = 0
-    """The number of its latest probes that were refused in a row."""
     quick_left: int = 0
     """The number of quick probes that it still has to make."""
-
-
-@dataclass(slots=True)
-class _Receiver:
-    decided_at: float = -inf
-    """When the newest probe to it that has a result was sent."""
-    has_failed: bool = False
 
 
 class Pace:
@@ -121,13 +90,11 @@ class Pace:
         self._has_short_form = Trait.HAS_SHORT_FORM in group.function.traits
         self._has_incident = False
         self._new_build_at = -inf
-        self._probers = {route.sender: _Prober() for route in group.routes}
-        self._receivers = defaultdict[str, _Receiver](_Receiver)
-        self._failed_routes: dict[Route, None] = {}
-        """The routes that have failed since the function was last healthy."""
-        self._quick_since = {True: -inf, False: -inf}
-        """When quick probes last began, by the value to which `_is_failing` had changed."""
+        self._probers = {route.sender: _Prober(route.sender) for route in group.routes}
+        self._latest = LatestResults(self._probers)
         self._is_failing = False
+        self._quick_since = {"failure": -inf, "recovery": -inf}
+        """When quick probes last began, by what they had to prove."""
         self._is_rare = group.function.period_s > RARE_S
         self._located_at = inf
         """The failure counts as located from this time on."""
@@ -159,41 +126,24 @@ class Pace:
         # The success of an uncounted short probe is ignored, because the failure may need the long form.
         if self._is_allowed and (is_counted or not is_clear):
             self._note_state(result, state, now)
-            self._update_failing(now)
+            if self._latest.is_failing is not self._is_failing:
+                self._is_failing = not self._is_failing
+                self._begin_quick_probes(now)
 
     def _note_state(self, result: Probed, state: ProbeState, now: float) -> None:
         if not (self._is_failing or self._has_incident):
-            self._failed_routes.clear()
-        prober = self._probers[CanaryName(result.sender.canary)]
-        if result.due_at >= prober.decided_at:  # else a later probe already has its result
-            if state is not prober.state or not self._has_incident:
-                self._located_at = now + LOCATE_S
-            prober.decided_at = result.due_at
-            prober.state = state
-            if state is ProbeState.REFUSED:
-                prober.refusals += 1
-            else:
-                prober.refusals = 0
-        # A prober may address another receiver each time. Its success there does not show the end of a
-        # failure at the last one.
-        for observation in result.observations:
-            if observation.failed and state is not ProbeState.CLEAR:
-                self._failed_routes[route_of(result, observation)] = None
-            receiver = self._receivers[observation.receiver.canary]
-            if result.due_at >= receiver.decided_at:
-                receiver.decided_at = result.due_at
-                # A refused call fails the probe at all receivers, and is held against its prober alone.
-                receiver.has_failed = state is ProbeState.FAILED and observation.failed is not None
+            self._latest.failed_routes.clear()
+        before = self._latest.of_prober[CanaryName(result.sender.canary)]
+        is_newest = result.due_at >= before.due_at
+        if is_newest and (state is not before.state or not self._has_incident):
+            self._located_at = now + LOCATE_S
+        self._latest.note(result, state)
 
-    def _update_failing(self, now: float) -> None:
-        """Begin quick probes if the function has begun or stopped to fail, and that needs a proof."""
-        has_failed_prober = any(prober.state is not ProbeState.CLEAR for prober in self._probers.values())
-        is_failing = has_failed_prober or any(receiver.has_failed for receiver in self._receivers.values())
-        if is_failing is self._is_failing:
-            return
-        self._is_failing = is_failing
-        if self._needs_proof() and now >= self._quick_since[is_failing] + QUICK_AGAIN_S:
-            self._quick_since[is_failing] = now
+    def _begin_quick_probes(self, now: float) -> None:
+        """Begin them after the function has begun or stopped to fail, if that needs a proof."""
+        to_prove = "failure" if self._is_failing else "recovery"
+        if self._needs_proof() and now >= self._quick_since[to_prove] + QUICK_AGAIN_S:
+            self._quick_since[to_prove] = now
             for prober in self._probers.values():
                 prober.quick_left = QUICK_PROBES
 
@@ -208,34 +158,39 @@ class Pace:
     @property
     def due_at(self) -> float:
         """When the next extra probe is due."""
-        return min([self._next_at(prober) for _, prober in self._free_probers()], default=inf)
+        return min([self._next_at(prober) for prober in self._free_probers()], default=inf)
 
     def advance(self, now: float, has_incident: bool, new_build_at: float) -> list[ProbesDue]:
         """Return the request that is due, if any. `new_build_at` is when a node last got another build."""
         self._has_incident = has_incident
         self._new_build_at = new_build_at
-        due = {name: prober for name, prober in self._free_probers() if self._next_at(prober) <= now}
-        for prober in due.values():
+        due = [prober for prober in self._free_probers() if self._next_at(prober) <= now]
+        for prober in due:
             prober.paced_from_at = now
             prober.quick_left = max(prober.quick_left - 1, 0)
         short_until_at = self.short_form.shorten_regular(now) if self._is_pace_raised else None
         if not due and short_until_at is None:
             return []
-        function = self._group.function
-        # The routes that have failed are preferred once the failure has stopped. Until then all routes are
-        # needed to locate it.
-        routes: tuple[Route, ...] = ()
-        addresses_one_receiver = function.users.reach is Reach.NEXT
-        if addresses_one_receiver and not self._is_failing:
-            routes = tuple(self._failed_routes)
-        return [ProbesDue(function.name, self._group.shard, tuple(due), now, short_until_at, routes)]
+        names = tuple(prober.name for prober in due)
+        routes = self._preferred_routes()
+        return [ProbesDue(self._group.function.name, self._group.shard, names, now, short_until_at, routes)]
 
-    def _free_probers(self) -> Iterator[tuple[CanaryName, _Prober]]:
+    def _preferred_routes(self) -> tuple[Route, ...]:
+        """Return the routes that have failed, once the failure has stopped.
+
+        Until then no route is preferred, because all are needed to locate the failure.
+        """
+        addresses_one_receiver = self._group.function.users.reach is Reach.NEXT
+        if addresses_one_receiver and not self._is_failing:
+            return tuple(self._latest.failed_routes)
+        return ()
+
+    def _free_probers(self) -> Iterator[_Prober]:
         """Return the probers that may begin a probe. With an exclusive function, each has only one open."""
         busy = set[str]()
         if Trait.EXCLUSIVE in self._group.function.traits:
             busy = {probe.sender.canary for probe in self._open_probes.values()}
-        return ((name, prober) for name, prober in self._probers.items() if name not in busy)
+        return (prober for prober in self._probers.values() if prober.name not in busy)
 
     def _next_at(self, prober: _Prober) -> float:
         """Return when the prober's next extra probe is due. Infinite if it needs none."""
@@ -245,17 +200,18 @@ class Pace:
             return self._after_new_build_at(prober)
         if prober.paced_from_at == -inf:
             return -inf  # it has made no probe yet, so one is due at once
-        if prober.refusals:
+        if self._latest.of_prober[prober.name].refusals:
             gap_s = REFUSED_S
         else:
             mean_gap_s = QUICK_S if prober.quick_left else STEADY_S
             gap_s = mean_gap_s - TICK_S / 2  # the wait for the next tick adds this on average
-        return _tick_from(prober.paced_from_at + max(gap_s, self._group.period_min_s))
+        return tick_from(prober.paced_from_at + max(gap_s, self._group.period_min_s))
 
     def _waits_for_new_build(self, prober: _Prober) -> bool:
         """Return True if further extra probes of this prober would show nothing new until a build changes."""
-        is_refusal_proved = self._has_incident or prober.refusals >= REFUSALS_MAX
-        if prober.refusals and is_refusal_proved:
+        refusals = self._latest.of_prober[prober.name].refusals
+        is_refusal_proved = self._has_incident or refusals >= REFUSALS_MAX
+        if refusals and is_refusal_proved:
             return True
         # The steady pace ends only after this prober has made a probe since `_located_at`.
         is_located = self._is_failing and self._has_incident and prober.paced_from_at > self._located_at
@@ -266,25 +222,4 @@ class Pace:
         settled_at = self._new_build_at + RECONNECT_S
         if prober.sent_at >= settled_at:
             return inf
-        return _tick_from(max(settled_at, prober.paced_from_at + max(REFUSED_S, self._group.period_min_s)))
-
-
-def _tick_from(at: float) -> float:
-    """Return the first tick at or after this time.
-
-    The ticks are the same for all functions, so that their extra probes share steps. They are irregular, so
-    that an event that is late by a constant time does not keep arriving just after a later probe.
-    """
-    number = floor(at / TICK_S)
-    if _tick(number) >= at:
-        return _tick(number)
-    return _tick(number + 1)
-
-
-def _tick(number: int) -> float:
-    """Return the time of a tick. It is in the first half of the interval of `TICK_S` with this number.
-
-    The ticks 0 to 3 are at 0, 6.5, 11.2 and 16.4 s. Without the square, the gaps would have only two lengths.
-    """
-    fraction = ((number % 1000) ** 2 * GOLDEN) % 1
-    return (number + fraction / 2) * TICK_S
+        return tick_from(max(settled_at, prober.paced_from_at + max(REFUSED_S, self._group.period_min_s)))

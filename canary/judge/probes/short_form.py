@@ -36,7 +36,7 @@ class ShortForm:
         self._short_until_at = -inf
 
     def shorten_regular(self, now: float) -> float | None:
-        """Return the time until which the regular probes must be short, or None if the fleet needs no request now."""
+        """Return until when the regular probes must be short, or None if the fleet needs no request now."""
         if not self.shows_failure or now < self._short_until_at - SHORTENED_S / 2:
             return None
         self._short_until_at = now + SHORTENED_S
