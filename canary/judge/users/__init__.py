@@ -16,6 +16,7 @@ accounts that fail in a shard are one incident.
     suspects.py   the cross-check of suspects
     holding.py    which failures of the heartbeats wait for it
     failed.py     the accounts that have failed
+    report.py     their failure, for the incident
     canaries.py   the account of each canary
     visits.py     the spare users, and the next visit
     shard.py      joins these, and concludes from each failure and each visit

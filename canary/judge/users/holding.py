@@ -35,7 +35,10 @@ class Sign(NamedTuple):
 
 
 class Signs:
-    """Recognises the failures that an account can explain. Pass every arrival and every `SentAs` of one shard to `observe`."""
+    """Recognises the failures that an account can explain.
+
+    Pass every arrival and every `SentAs` of one shard to `observe`.
+    """
 
     def __init__(self) -> None:
         self._received_due_at: dict[CanaryName, float] = {}
@@ -65,11 +68,11 @@ class Signs:
         """Return the visiting account that has sent the failed heartbeat, if that has reached no receiver."""
         return self._visitors.get(failure.heartbeat) if failure.heartbeat else None
 
-    def of(self, failure: Failure) -> Iterator[Sign]:
+    def signs_in(self, failure: Failure) -> Iterator[Sign]:
         """Yield the ends of the failure's route whose account can explain it, the sender first.
 
-        The sender's can if neither this heartbeat nor a later one of it has arrived anywhere. The receiver's
-        can if it has got no heartbeat that was due at the same time or later.
+        That is the sender if neither this heartbeat nor a later one of it has arrived anywhere. It is the
+        receiver if that has got no heartbeat that was due at the same time or later.
         """
         route = failure.route
         if isinstance(failure, Outcome):

@@ -26,8 +26,9 @@ from canary.events import Attached, Canary, CanaryName, Detached, Finding, Outco
 from canary.judge.batches import Deliveries
 from canary.judge.incident.error_texts import plain_words
 from canary.judge.users.canaries import CanaryAccounts
-from canary.judge.users.failed import FailedUsers, lacks_session
+from canary.judge.users.failed import lacks_session
 from canary.judge.users.holding import OF_ACCOUNTS, Failure, HeldFailures, Sign, Signs, excused
+from canary.judge.users.report import AccountsReport
 from canary.judge.users.suspects import Suspect, SuspectAccounts
 from canary.judge.users.visits import SpareRotation, VisitSchedule, is_balanced
 from canary.plan import VISIT_ROUND_S
@@ -63,14 +64,15 @@ class ShardUsers:
         canaries: Sequence[Canary],
         spares: Sequence[CanaryName],
         heartbeats: Heartbeats,
-        failed: FailedUsers,
+        report: AccountsReport,
         held: HeldFailures,
     ) -> None:
         self._period_s = heartbeats.period_s
         self._signs = Signs()
         self._held = held
         self._suspects = SuspectAccounts(is_balanced(canaries))
-        self._failed = failed
+        self._report = report
+        self._failed = failed = report.failed
         self._canaries = CanaryAccounts(canaries, heartbeats, failed)
         self._spares = SpareRotation(spares, self._canaries, self._suspects, failed)
         self._visits = VisitSchedule(self._canaries, self._spares, self._suspects, failed, self._period_s)
@@ -101,7 +103,7 @@ class ShardUsers:
             return excused(failure)
         # Only the first sign counts, and the sender comes first. If a heartbeat has reached no receiver, the
         # sender's account is suspected, and not those of all receivers.
-        for sign in self._signs.of(failure):
+        for sign in self._signs.signs_in(failure):
             if sign.canary in self._canaries:
                 self._note_sign(sign, failure)
                 break
@@ -192,7 +194,8 @@ class ShardUsers:
         if visit.has_failed and visit.began_at <= self._stalled_at:
             return  # the agent's own stall may be the cause
         is_send_untested = requested.sends and visit.can_send is None
-        works = visit.is_judged and not is_send_untested and not visit.has_failed
+        is_conclusive = visit.is_judged and not is_send_untested
+        works = is_conclusive and not visit.has_failed
         self._spares.note_visit(visit, works, is_control)
         if is_control:
             self._suspects.note_control(works)
@@ -247,7 +250,7 @@ class ShardUsers:
             user = self._failed.note_failure(failure, suspect.since_at)
             user.hosts.update(suspect.hosts)
 
-    def survey_rarely(self, now: float) -> None:
+    def survey_unless_recent(self, now: float) -> None:
         """Begin a survey, unless one has begun within the last `VISIT_ROUND_S`."""
         if now >= self._spares.survey_at + VISIT_ROUND_S:
             self._spares.begin_survey(now, now)
@@ -264,7 +267,7 @@ class ShardUsers:
             # A new incident opens once no account is left to check, so that its first alert names them all.
             is_surveyed = not self._spares.unsurveyed and self._suspects.first is None
             opens_at = now if is_surveyed else self._spares.survey_at + SURVEY_S
-            self._failed.report(now, opens_at)
+            self._report.send(now, opens_at)
         findings += self._canaries.ask_to_return(now)
         if (visit := self._visits.begin_next(now)) is not None:
             findings.append(visit)

@@ -153,7 +153,7 @@ class VisitSchedule:
 
     def _cross_check(self, suspect: Suspect, now: float) -> VisitDue | None:
         if not suspect.needs_control:
-            return self._visit_of(suspect.user, self._next_host(now, suspect.hosts), now, suspect.sends)
+            return self._visit_of(suspect.user, self._take_host(now, suspect.hosts), now, suspect.sends)
         if (control := self._spares.best()) is None:
             self._suspects.drop(suspect.user)
             return None
@@ -167,7 +167,7 @@ class VisitSchedule:
             return None
         user = min(failed, key=self._retry_order)
         # An account that a canary still uses only receives in its visit.
-        return self._visit_of(user, self._next_host(now), now, sends=user not in self._canaries.users())
+        return self._visit_of(user, self._take_host(now), now, sends=user not in self._canaries.users())
 
     def _retry_order(self, user: CanaryName) -> tuple[bool, float]:
         """Sort the accounts that still fail first, and among them the one that has waited longest."""
@@ -190,19 +190,24 @@ class VisitSchedule:
             user = free[0]
         else:
             return None
-        return self._visit_of(spares.take_turn(user), self._next_host(now), now, sends=True)
+        return self._visit_of(spares.take_turn(user), self._take_host(now), now, sends=True)
 
     def _visit_of(self, user: CanaryName, host: Canary, now: float, sends: bool) -> VisitDue:
         # An outsider is a canary that belongs to no channel, so its account sends no heartbeat.
         is_outsider = user in self._canaries and not self._canaries[user].canary.member
         return VisitDue(host.name, user, sends and host.sends and not is_outsider, now)
 
-    def _next_host(self, now: float, tried: Sequence[CanaryName] = ()) -> Canary:
-        # The hosts take turns. One that fails itself would prove nothing, so it comes last. Among the others,
-        # those come first at which the account was not `tried` yet.
-        host = min(
-            self._hosts, key=lambda one: (self._canaries.has_failed_lately(one.name, now), one.name in tried)
-        )
+    def _take_host(self, now: float, tried: Sequence[CanaryName] = ()) -> Canary:
+        """Return the next host, and move it to the end of the queue.
+
+        One that fails itself would prove nothing, so it comes last. Among the others, those come first at
+        which the account was not `tried` yet.
+        """
+
+        def rank(host: Canary) -> tuple[bool, bool]:
+            return self._canaries.has_failed_lately(host.name, now), host.name in tried
+
+        host = min(self._hosts, key=rank)
         self._hosts.remove(host)
         self._hosts.append(host)
         return host

@@ -30,8 +30,8 @@ from canary.events import (
 from canary.judge.batches import Batch, Deliveries
 from canary.judge.bugs import Guard
 from canary.judge.incident.owner import Owner
-from canary.judge.users.failed import FailedUsers
 from canary.judge.users.holding import HeldFailures
+from canary.judge.users.report import AccountsReport
 from canary.judge.users.shard import ShardUsers
 from canary.judge.users.visits import hosts_among, is_balanced
 
@@ -70,8 +70,8 @@ class UserWatch:
         held = self._held[shard] = HeldFailures()
 
         def make() -> ShardUsers:
-            failed = FailedUsers(shard, pool, hosts, self._config.detection.resolve_hold_s, self._owner)
-            return ShardUsers(canaries, spares, self._config.heartbeat.of(shard), failed, held)
+            report = AccountsReport(shard, pool, hosts, self._config.detection.resolve_hold_s, self._owner)
+            return ShardUsers(canaries, spares, self._config.heartbeat.of(shard), report, held)
 
         self._shards[shard] = Guard(PART, make, self._owner.on_bug)
         self._judge_of_canary |= {canary.name: self._shards[shard] for canary in canaries}
@@ -82,20 +82,20 @@ class UserWatch:
             return findings
         sifted = list[Finding | Batch]()
         for finding in findings:
-            counted = None  # None: the finding passes unchanged
+            replacements = None  # None: the finding passes unchanged
             if type(finding) is Deliveries and (users := self._shards.get(finding.arrivals.heartbeat.shard)):
                 users.call(ShardUsers.observe, finding)
             elif type(finding) is Outcome and (users := self._shards.get(finding.labels.shard)):
                 self._held[finding.labels.shard].discard(finding)
                 users.call(ShardUsers.observe, finding)
                 if finding.live in (Live.OVERDUE, Live.MISSED):
-                    counted = users.call(ShardUsers.sift, finding)
+                    replacements = users.call(ShardUsers.sift, finding)
             elif type(finding) is Trial and finding.failed and finding.labels.shard in self._shards:
-                counted = self._shards[finding.labels.shard].call(ShardUsers.sift, finding)
-            if counted is None:
+                replacements = self._shards[finding.labels.shard].call(ShardUsers.sift, finding)
+            if replacements is None:
                 sifted.append(finding)
             else:
-                sifted += counted
+                sifted += replacements
         return sifted
 
     def observe(self, fact: Fact) -> None:
@@ -140,7 +140,7 @@ class UserWatch:
     def survey(self, shard: str, at: float) -> None:
         """Try all spare users of a shard now, unless that was done lately."""
         if shard in self._shards:
-            self._shards[shard].call(ShardUsers.survey_rarely, at)
+            self._shards[shard].call(ShardUsers.survey_unless_recent, at)
 
     def note_other_user(self, shard: str, visit: Visited) -> None:
         """Count the test of an account that is no canary and no spare user, such as a user of the probes."""
