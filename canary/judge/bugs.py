@@ -5,10 +5,10 @@ from math import inf
 from typing import Generic, NoReturn, TypeVar, TypeVarTuple
 
 OnBug = Callable[[str, Exception], None]
-"""A function that gets the name of a part and the exception that the part has raised. If it returns, the judge continues."""
+"""Gets the name of a part and the exception that the part has raised. If it returns, the judge continues."""
 
 RETRY_AFTER_S = 30.0
-"""A part starts again this long after a bug. Without the pause, a lasting bug would be raised for every fact."""
+"""A part starts again this long after a bug. Without the pause, each fact would raise a lasting bug."""
 
 Part = TypeVar("Part")
 Result = TypeVar("Result")
@@ -63,7 +63,7 @@ class Guard(Generic[Part]):
             return None
 
     def note_session(self, user: str, observe: Callable[[Part], None]) -> None:
-        """Call `observe`, and again for each new part, because the fleet reports the state of a user's session only once."""
+        """Call `observe` now and on each new part: the fleet reports the state of a session only once."""
         self._sessions[user] = observe
         self.call(observe)
 

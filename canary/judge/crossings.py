@@ -42,17 +42,22 @@ class Crossings:
         """Whether the chat has ever named the node that accepted a send."""
 
     def note(self, sender: str, receiver: str, at: float, must_cross: bool = True) -> None:
-        """Without `must_cross`, a success within one node counts too."""
+        """Record a delivery between two nodes. Without `must_cross`, one within a node counts too."""
         self._names_senders |= sender != UNKNOWN
         # An unknown node may be the receiver's own. It counts only on a chat whose sends never name one.
         may_be_same_node = sender == receiver or (sender == UNKNOWN and self._names_senders)
-        if not (must_cross and may_be_same_node):
-            put_bounded(self._from_at, sender, at, NAMES_MAX)
-            put_bounded(self._to_at, receiver, at, NAMES_MAX)
+        if must_cross and may_be_same_node:
+            return
+        put_bounded(self._from_at, sender, at, NAMES_MAX)
+        put_bounded(self._to_at, receiver, at, NAMES_MAX)
 
     def is_tested(self, node: str, after_at: float, ways: Collection[Way]) -> bool:
-        times = (self._from_at if way is Way.FROM else self._to_at for way in ways)
-        return all(crossed_at.get(node, -inf) > after_at for crossed_at in times)
+        """Return True if the node has had a crossing after `after_at` in each of `ways`."""
+        for way in ways:
+            crossed_at = self._from_at if way is Way.FROM else self._to_at
+            if crossed_at.get(node, -inf) <= after_at:
+                return False
+        return True
 
     def untested(self, nodes: Collection[str], after_at: float, sends_through_them: bool) -> tuple[str, ...]:
         """Return those of `nodes` that are not tested, sorted. A single node needs no crossing.
@@ -60,6 +65,7 @@ class Crossings:
         Without `sends_through_them`, the way to a node is enough: another agent sends, or other servers
         accept the messages.
         """
+        if len(nodes) <= 1:
+            return ()
         ways = BOTH_WAYS if sends_through_them else (Way.TO,)
-        lacking = (node for node in nodes if not self.is_tested(node, after_at, ways))
-        return tuple(sorted(lacking)) if len(nodes) > 1 else ()
+        return tuple(sorted(node for node in nodes if not self.is_tested(node, after_at, ways)))

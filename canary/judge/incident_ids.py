@@ -6,13 +6,16 @@ from math import inf
 from canary.events import FailureRecord, IncidentId
 
 NewId = Callable[[float], IncidentId]
-"""Returns the id of an incident, given the Unix time at which it opens. Times that are a second apart must give different ids."""
+"""Returns the id of an incident, given the Unix time at which it opens.
+
+Times that are a second apart must give different ids."""
 
 
 class DistinctIds:
     """A `NewId` that returns a new id at each call, also within one second.
 
-    It calls `new_id` with times that are at least a second apart. `carried` are the open incidents of an earlier run.
+    It calls `new_id` with times that are at least a second apart. `carried` are the open incidents of an
+    earlier run.
     """
 
     def __init__(self, new_id: NewId, carried: Sequence[FailureRecord]) -> None:

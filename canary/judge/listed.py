@@ -73,8 +73,11 @@ class ListedNodes:
         return any(shard in page.shards and (page.users or Kind.DETACHED in page.kinds) for page in pages)
 
     def _note_return(self, shard: str, node: str, wall: float) -> None:
+        # The count of a node begins again after `QUIET_S` without a return.
         self._returns = {key: walls for key, walls in self._returns.items() if wall < walls[-1] + QUIET_S}
-        walls = self._returns[shard, node] = [*self._returns.get((shard, node), ()), wall][-RETURNS:]
+        earlier_walls = self._returns.get((shard, node), [])
+        walls = [*earlier_walls, wall][-RETURNS:]
+        self._returns[shard, node] = walls
         has_ticket = shard in self._tickets and node in self._tickets[shard].restarting
         if has_ticket or len(walls) >= RETURNS:
             self._report(shard, node, walls[0], wall)

@@ -21,7 +21,8 @@ class FunctionState(Enum):
     UNJUDGED = "not-judged"
     """Some of its probes have no result that could be judged."""
     UNCHECKED = "not-checked"
-    """It takes too long for a spot check or a gate, needs the listener of a running agent, or must wait for a rate limit."""
+    """It takes too long for a spot check or a gate, needs the listener of a running agent, or must wait for
+    a rate limit."""
 
 
 def failed_step_text(probed: Probed) -> str:
@@ -33,7 +34,7 @@ def failed_step_text(probed: Probed) -> str:
 
 
 def first_error(probed: Probed) -> str:
-    """Return the error of the first step that failed, or else the first reason of an observation, or an empty text."""
+    """Return the first error of a step, or else the first reason of an observation, or an empty text."""
     for step in probed.steps:
         if step.error:
             return step.error

@@ -1,6 +1,7 @@
 """Compares the calls on the candidate with those on the baseline. `calls.py` has the test of each side."""
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from canary.judge.gate.builds import ComparedBuilds
 from canary.judge.gate.calls import CallKind, CallTest, ComparedCalls
@@ -8,11 +9,15 @@ from canary.judge.gate.decision import Conclusion, Reason
 from canary.judge.gate.evidence import BASELINE_DOUBT, BOUND
 
 
+class _Sides(NamedTuple):
+    on_candidate: CallTest
+    on_baseline: CallTest
+
+
 class CallComparison:
     def __init__(self, builds: ComparedBuilds) -> None:
         self._builds = builds
-        self._tests = {call: (CallTest(), CallTest()) for call in CallKind}
-        """On the candidate, and on the baseline."""
+        self._tests = {call: _Sides(CallTest(), CallTest()) for call in CallKind}
 
     def add(
         self, call: CallKind, builds: Sequence[str], at: float, error: str = "", remedy: str = ""
@@ -70,6 +75,6 @@ class CallComparison:
         )
 
     def _text(self, call: CallKind) -> str:
-        on_candidate, _ = self._tests[call]
+        on_candidate = self._tests[call].on_candidate
         rate, error = on_candidate.rate, on_candidate.error
         return f"{rate.missed} of {rate.total} {call.value} failed on {self._builds.candidate} ({error})"

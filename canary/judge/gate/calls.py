@@ -13,10 +13,12 @@ from canary.events import Rate
 from canary.judge.gate.evidence import BOUND, LossRange, LossTest
 
 FAILING = LossRange(tolerated=0.01, excluded=0.2)
-"""The share of calls that fail on a good build at most, and on a bad one at least. 14 successes make up for one failure."""
+"""The share of calls that fail on a good build at most, and on a bad one at least. 14 successes make up for
+one failure."""
 
 BURST_S = 5.0
-"""Failures within this time after a counted one are left out of the test, because one hitch fails all calls that are under way."""
+"""Failures within this time after a counted one are left out of the test, because one hitch fails all calls
+that are under way."""
 
 FAILURES_EXPECTED = 5.0
 """The baseline counts as sound only after so many calls that it would have had this many failures, if it
@@ -53,7 +55,7 @@ class CallTest:
         self.rate = Rate(0, 0)
         self.error = ""
         self.remedy = ""
-        """What the operator must change if the latest failure is a call that the chat has never permitted, else empty."""
+        """What the operator must change. Empty unless the chat has never permitted the last failed call."""
         self._test = LossTest(FAILING)
         self._counted_at = -inf
 

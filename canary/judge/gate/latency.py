@@ -54,6 +54,12 @@ class TimedDelivery(NamedTuple):
     latency_s: float
 
 
+class _BaselineMessage(NamedTuple):
+    deliveries: Sequence[TimedDelivery]
+    used_by: set[Stratum]
+    """The paths that have paired a message with it."""
+
+
 @dataclass(frozen=True, slots=True)
 class ComparedLatency:
     """The latency on one path through the candidate, and that of the baseline deliveries paired with it."""
@@ -131,9 +137,8 @@ class LatencyComparison:
     def __init__(self, tolerance_s: float, period_s: float) -> None:
         self.tests = defaultdict[Stratum, LatencyTest](lambda: LatencyTest(tolerance_s))
         self._period_s = period_s
-        self._baseline: dict[str, deque[tuple[Sequence[TimedDelivery], set[Stratum]]]] = {}
-        """By shard, the latest messages between baseline nodes, newest first. Each has the paths that have
-        used it."""
+        self._baseline: dict[str, deque[_BaselineMessage]] = {}
+        """By shard, the latest messages between baseline nodes, newest first."""
         self._first_seen_at: dict[tuple[str, str], float] = {}
         """By node and build."""
 
@@ -146,9 +151,9 @@ class LatencyComparison:
         """Add the deliveries of one message: those on each path, and those between baseline nodes."""
         if baseline:
             kept = self._baseline.setdefault(baseline[0].labels.shard, deque(maxlen=BASELINE_KEPT))
-            kept.appendleft((baseline, set()))
+            kept.appendleft(_BaselineMessage(baseline, set()))
         for path, deliveries in paths.items():
-            is_warm = self._is_warm(deliveries, due_at)
+            is_warm = due_at >= self._note_nodes(deliveries, due_at) + WARM_UP_S
             for baseline_deliveries, used_by in self._baseline.get(deliveries[0].labels.shard, ()):
                 if path in used_by:
                     continue
@@ -158,11 +163,10 @@ class LatencyComparison:
                     self.tests[path].add(pairs, floor(due_at / self._period_s), is_warm)
                     break
 
-    def _is_warm(self, deliveries: Sequence[TimedDelivery], due_at: float) -> bool:
-        """Return True if all nodes of the deliveries are past their warm-up. A new node begins it now."""
+    def _note_nodes(self, deliveries: Sequence[TimedDelivery], due_at: float) -> float:
+        """Record the new nodes of the deliveries. Return when the newest of their nodes was first seen."""
         ends = [end for labels, _ in deliveries for end in (labels.sender, labels.receiver)]
-        newest_at = max([self._first_seen_at.setdefault((end.node, end.build), due_at) for end in ends])
-        return due_at >= newest_at + WARM_UP_S
+        return max([self._first_seen_at.setdefault((end.node, end.build), due_at) for end in ends])
 
 
 def _pairs(

@@ -1,4 +1,7 @@
-"""The sessions that a gate sees: which are open, and how often each side ends them."""
+"""The sessions that a gate sees: which are open, and how often each side ends them.
+
+The sides are the new build (the *candidate*) and the baseline builds. A *slot* is one period of the schedule.
+"""
 
 from collections.abc import Mapping
 from math import floor, inf
