@@ -4,9 +4,9 @@ The tasks of this folder connect to the chat, send heartbeats, receive them, and
 what they observe as facts into one bounded channel. A single task passes the facts to the judge (`canary/judge/`) and its
 findings to the outputs. Only the judge decides what a fact means.
 
-Begin with `run.py`, which connects the parts. A heartbeat then passes `sender.py`, `client.py` at each
-receiver, `judging.py` and, if it is looked up, `auditor.py` and `lookups.py`. The folders answer further
-questions:
+Begin with `run.py`, which connects the parts. `client.py` keeps the session of each canary. A heartbeat
+passes `sender.py`, `receiver.py`, `judging.py` and, if it is looked up, `auditor.py` and `lookups.py`. The
+folders answer further questions:
 
     placement/   when is a session opened, kept and closed?
     nodes/       to which address does a canary connect, if each node has its own?

@@ -1,9 +1,8 @@
-"""Keeps the session of one canary and reports the heartbeats that arrive over it.
+"""Keeps the session of one canary: opens it, renews it, and reports its beginning and its end.
 
 Begin at `Client._run_session`, which opens one session and reads it until it ends. `_keep_connected`
-repeats that, with pauses. Observations go as *facts* to the *judge*, which decides on alarms: `Attached`
-when a session begins, `Received` for each heartbeat, and `Detached` when the canary loses its session or
-cannot open one.
+repeats that, with pauses. The judge gets `Attached` when a session begins, and `Detached` when the canary
+loses its session or cannot open one. The heartbeats are handled by `sender.py` and `receiver.py`.
 
 A session is replaced from time to time, because some faults spare old sessions and others spare new ones.
 Such a renewal runs in a second task:
@@ -13,15 +12,15 @@ Such a renewal runs in a second task:
 3. Otherwise it becomes the current session. The replaced one is read for a moment longer (`phase_out`), and
    is then released: canary stops reading it, and its end is no failure.
 
-In step 3 each heartbeat arrives over both sessions, and must be reported once (`copies`). A canary must be
-*prepared* for that. `renewal_times` decides when it is, and when a *regular* or an *early* renewal may begin.
+`renewal_times` decides when a *regular* or an *early* renewal may begin. The canary must be *prepared* for
+it, by remembering what has arrived lately.
 
 A *reserve* canary has a session only while a further node needs one. It then *serves*, until it is
 *withdrawn* (`reserve.py`). All other canaries always serve.
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import cached_property, partial
 from math import inf
 from random import Random
@@ -31,23 +30,9 @@ import trio
 from msgspec import structs
 
 from canary.backoff import backoff_s
-from canary.drivers import (
-    AttachError,
-    DirectSession,
-    Driver,
-    DriverError,
-    OwnFault,
-    Part,
-    Receipt,
-    RemoteRoomError,
-    SessionEnded,
-    Unauthorized,
-    Unreachable,
-    WrongProtocol,
-)
-from canary.drivers.codes import TIMEOUT, code_of
+from canary.drivers import DirectSession, Driver, DriverError, OwnFault, Part, SessionEnded
+from canary.drivers.codes import TIMEOUT
 from canary.drivers.driver import as_direct
-from canary.drivers.logins import LongWait
 from canary.drivers.net.stopwatch import Stopwatch
 from canary.drivers.polls import ON_POLL
 from canary.drivers.silence import ON_SILENCE, SessionSilent
@@ -56,28 +41,25 @@ from canary.events import (
     Acked,
     Alive,
     Aspect,
-    Attached,
     Canary,
     CanaryName,
     Detached,
-    Discovered,
     Fact,
-    HeartbeatId,
     Operation,
-    Received,
     Sent,
     Tried,
 )
-from canary.fleet.answers import OWN_MATTERS, is_own_matter
-from canary.fleet.attempts import Attempts
+from canary.fleet.answers import OWN_MATTERS
+from canary.fleet.attempts import Attempt, Attempts
 from canary.fleet.bugs import BugReporter, DriverBug
-from canary.fleet.copies import CopyFilter
 from canary.fleet.in_flight import InFlight
 from canary.fleet.phase_out import OVERLAP_S, OpenSession, OverlapEnd, PhaseOut
+from canary.fleet.receiver import Receiver, ReportReceipt, queue_for
 from canary.fleet.remote import RemoteReader, SendHistory
 from canary.fleet.renewal_times import RenewalTimes
 from canary.fleet.replaced import ReplacedSessions
 from canary.fleet.sender import ReportFact, ReportOwnFault, Sender
+from canary.fleet.session_facts import attached_fact, detached_fact, failed_attempt, successful_attempt
 from canary.supervision import isolated, keep_running
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
@@ -96,9 +78,6 @@ ALIVE_EVERY_S = 0.5
 
 PART = "sessions"
 """The name under which the supervisor counts the bugs in this module."""
-
-ReportReceipt = Callable[[Received | Discovered], None]
-"""Passes the facts about a receipt to the judge at once."""
 
 
 class Placer(Protocol):
@@ -176,7 +155,6 @@ class Client:
         self._admit = admit
         self._receive = receive
         self._history = history
-        self._reader = reader
         self._in_flight = in_flight or InFlight(0.0, 0.0)
         self._bugs = bugs or BugReporter()
         self._seed = random.random()  # see `_draw`
@@ -189,8 +167,6 @@ class Client:
         """The canary, named after the account of its newest session. Calls to the chat take this."""
         self.opened_at = -inf  # when its newest session opened
         self.last_node = UNKNOWN  # the node of that session, also after its end
-        self.heard_at = -inf  # when a heartbeat last arrived
-        self._alive_at = 0.0  # the time of the last reported sign of life
         self._first_session: trio.Event | None = trio.Event()  # None once a session has opened
 
         # The loss of a session.
@@ -198,8 +174,6 @@ class Client:
         """Why the canary has no working session. None if it has one, or has not tried yet."""
         self._is_closed_in_order = False  # after an orderly end, the next session opens without a pause
         self._violation_at = -inf  # when the shard last broke its protocol with this canary
-        self._reconnected_at = -inf
-        """When it last got a session after it had lost one. It does not expect heartbeats from before."""
 
         # The next session.
         self.is_connecting = False  # whether a task opens a session, or waits before it does
@@ -209,10 +183,8 @@ class Client:
         if canary.entry:  # its shard has `address_per_node`, so its node may leave at any time
             self._renewal.stay_prepared()
 
-        # Replaced sessions, and the copies of heartbeats that they cause.
         self._replaced = ReplacedSessions(self._in_flight.deadline_s)
-        self._copies: CopyFilter | None = None
-        """What arrived lately. None while no second session can have a copy of it, which is nearly always."""
+        self._receiver = Receiver(self, self._in_flight, self._renewal, self._replaced, reader)
 
     async def _tell(self, fact: Fact) -> None:
         await self._tell_judge(fact)
@@ -253,6 +225,11 @@ class Client:
         return "" if self._current is None else self._current.session.build
 
     @property
+    def heard_at(self) -> float:
+        """When a heartbeat last arrived."""
+        return self._receiver.heard_at
+
+    @property
     def has_two_sessions(self) -> bool:
         """Whether a second session is being opened, or a replaced one is still read."""
         return self.attached and (self.is_connecting or self.is_closing)
@@ -280,9 +257,9 @@ class Client:
         if self._current is None:
             return None
         alive_at = self._current.session.alive_at
-        if alive_at <= self._alive_at + ALIVE_EVERY_S:
+        if alive_at <= self._receiver.alive_at + ALIVE_EVERY_S:
             return None
-        self._alive_at = alive_at
+        self._receiver.alive_at = alive_at
         return Alive(self.canary.name, alive_at)
 
     async def wait_attached(self) -> None:
@@ -389,7 +366,7 @@ class Client:
         sessions.start_soon(self._keep_connected, sessions, is_test, name=self.canary.name)
 
     async def _keep_connected(self, sessions: trio.Nursery, is_test: bool) -> None:
-        """Open a session and read it, again and again, until another task does that after a renewal.
+        """Open a session and read it, and reconnect when it ends. Return once another task has taken over.
 
         There is one task for each session and none for each canary, because a task takes 5 kB of memory.
         """
@@ -460,24 +437,11 @@ class Client:
         except* Exception as errors:  # noqa: BLE001 - a bug in one session must not end the agent
             failure = self._bugs.driver_error(errors, f"the session of canary {self.canary.name}")
         if is_declined:
-            self.is_connecting = False
-            if self.is_serving:
-                await self._tell(self._tried(watch.began_at, session.node))
-        elif failure is not None and opened is None:  # it has failed to open
-            node = attempt.answering_node(failure)
-            try:
-                if not isinstance(failure, OWN_MATTERS):
-                    attempt.end(str(failure), node)
-                await self._report_failed_attempt(failure, watch.began_at, node)
-            finally:
-                self.is_connecting = False
-        elif failure is not None and opened is not None and not is_end_reported:  # it broke later
-            self._replaced.mark_over(opened)
-            # Without a current session, a bug may have interrupted the report of the end.
-            if self._current is None:
-                await self.leave(failure)
-            else:
-                await self._report_end(opened, failure)
+            await self._report_declined(watch.began_at, session.node)
+        elif failure is not None and opened is None:
+            await self._end_failed_attempt(attempt, failure, watch.began_at)
+        elif failure is not None and opened is not None and not is_end_reported:
+            await self._report_broken_session(opened, failure)
         failure = None  # its traceback refers to this frame, so both would wait for a garbage collection
         return opened_at
 
@@ -500,9 +464,21 @@ class Client:
             return self.placer is None or self.placer.accepts(self, node, is_forced)
         return True  # after a bug in the placer
 
-    def _tried(self, began_at: float, node: str) -> Tried:
-        now = trio.current_time()
-        return Tried(self.canary.name, Aspect.CONNECT, began_at, now, node=node)
+    async def _report_declined(self, began_at: float, node: str) -> None:
+        """Report a declined session as a successful attempt to connect, if the canary serves."""
+        self.is_connecting = False
+        if self.is_serving:
+            await self._tell(successful_attempt(self.canary, began_at, node))
+
+    async def _end_failed_attempt(self, attempt: Attempt, failure: DriverError, began_at: float) -> None:
+        """Trace and report that a session has failed to open."""
+        node = attempt.answering_node(failure)
+        try:
+            if not isinstance(failure, OWN_MATTERS):
+                attempt.end(str(failure), node)
+            await self._report_failed_attempt(failure, began_at, node)
+        finally:
+            self.is_connecting = False
 
     async def _report_failed_attempt(self, failure: DriverError, began_at: float, node: str) -> None:
         is_own = isinstance(failure, OWN_MATTERS)
@@ -510,13 +486,7 @@ class Client:
             # `_admit` returns False for a failing proxy while sessions still work. The proxy is not the
             # chat's fault either, so the attempt is excused.
             is_own = await self._admit(failure) or failure.part is Part.PROXY
-        tried = structs.replace(
-            self._tried(began_at, node),
-            error=str(failure),
-            excused=is_own,
-            code=code_of(failure),
-            is_unsent=failure.is_unsent,
-        )
+        tried = failed_attempt(self.canary, began_at, node, failure, excused=is_own)
         if self._current is None:
             await self.leave(failure, tried)
         else:
@@ -527,22 +497,17 @@ class Client:
             self.sender.user = user
         self.user = user
 
-    def _attached_fact(self, session: DirectSession, at: float) -> Attached:
-        name = self.canary.name
-        spare_user = "" if self.user.name == name else self.user.name
-        return Attached(name, at, session.node, session.build, session.connection, user=spare_user)
-
     def _make_current(self, session: DirectSession, sessions: trio.Nursery) -> OpenSession:
         now = trio.current_time()
         opened = OpenSession(session)
         if self._current is not None:
             self._phase_out(self._current, sessions)
         elif self.trouble:
-            self._reconnected_at = now
+            self._receiver.expects_from = now
         self._current = opened
         self.is_connecting = False
         self.trouble = None
-        self._alive_at = self.opened_at = now
+        self._receiver.alive_at = self.opened_at = now
         self._is_closed_in_order = False
         return opened
 
@@ -551,7 +516,7 @@ class Client:
         self.last_node = session.node
         if self._history is not None:
             self._history.attach(session.node, session.build)
-        await self._tell(self._attached_fact(session, now))
+        await self._tell(attached_fact(self.canary, self.user, session, now))
         if is_renewal:
             await self._tell(Tried(self.canary.name, Aspect.CONNECT, began_at, now, node=session.node))
         if self._first_session is not None:
@@ -563,13 +528,14 @@ class Client:
     async def _read_until_end_or_release(self, opened: OpenSession) -> SessionEnded | None:
         """Report the heartbeats that arrive. Return the error that ends the session, or None if released."""
         session = opened.session
-        reporting = _queue_for(self._tell) if self._receive is None else nullcontext(self._receive)
+        reporting = queue_for(self._tell) if self._receive is None else nullcontext(self._receive)
         async with reporting as report:
             silence_token = ON_SILENCE.set(partial(self._report_silence, opened))
             poll_token = ON_POLL.set(partial(self._report_poll, opened))
             try:
                 if not opened.is_released:
-                    await session.pass_receipts(partial(self._report_receipt, report, (session.connection,)))
+                    on_receipt = partial(self._receiver.report_receipt, report, (session.connection,))
+                    await session.pass_receipts(on_receipt)
             except SessionEnded as error:
                 # The session keeps its error, so the traceback would keep both until a garbage collection.
                 error.__traceback__ = None
@@ -590,7 +556,7 @@ class Client:
             await self._tell(structs.replace(self._detached(silence), is_silent=True))
         elif self.trouble:
             self.trouble = None
-            await self._tell(self._attached_fact(opened.session, trio.current_time()))
+            await self._tell(attached_fact(self.canary, self.user, opened.session, trio.current_time()))
 
     async def _report_poll(self, opened: OpenSession, node: str, is_settled: bool) -> None:
         """Report which node has answered a long poll of this session.
@@ -605,36 +571,6 @@ class Client:
             opened.session.node = node
             await self._report_attached(opened.session, trio.current_time(), is_renewal=False)
 
-    def _report_receipt(self, report: ReportReceipt, connection: tuple[str], receipt: Receipt) -> None:
-        """Call `report` with the facts about a receipt, unless it is the second copy during a renewal."""
-        at = self.heard_at = receipt.at
-        if at > self._alive_at:
-            self._alive_at = at
-        renewal = self._renewal
-        is_prepared = at >= renewal.regular_prepared_from or at < renewal.early_prepared_until
-        # Arrivals are remembered before a renewal, while the new session opens, and for a while after that.
-        if is_prepared or self.is_connecting or at < self._replaced.copies_until:
-            self._copies = self._copies or CopyFilter(self._in_flight.deadline_s)
-            if not self._copies.must_report(receipt.heartbeat, connection, at):
-                return
-        else:
-            self._copies = None
-        if self._reader is not None:
-            discovered = self._reader.read_receipt(receipt)
-            if discovered is not None:
-                report(discovered)
-        report(
-            Received(
-                receipt.heartbeat,
-                self.canary.name,
-                at,
-                receipt.stamp,
-                receipt.intact,
-                receipt.fan_out_span_id,
-                receipt.fan_out_wall,
-            )
-        )
-
     # --- the end of a session -------------------------------------------------------------------------------
 
     async def _report_end(self, opened: OpenSession, ending: DriverError | None) -> None:
@@ -643,8 +579,17 @@ class Client:
             assert ending is not None, "only a replaced session is released"
             self._trace_end(opened, ending)
             await self.leave(ending)
-        elif ending is not None and self._may_still_arrive(opened.replaced_at):
+        elif ending is not None and self._receiver.may_still_arrive(opened.replaced_at):
             await self._report_broken_replaced_session(opened, ending)
+
+    async def _report_broken_session(self, opened: OpenSession, failure: DriverError) -> None:
+        """Report an error that was raised after the session had opened, and before its end was reported."""
+        self._replaced.mark_over(opened)
+        # Without a current session, a bug may have interrupted the report of the end.
+        if self._current is None:
+            await self.leave(failure)
+        else:
+            await self._report_end(opened, failure)
 
     def _trace_end(self, opened: OpenSession, ending: DriverError) -> None:
         """Make a trace of the end of a session, which spans the time since its last sign of life."""
@@ -669,27 +614,12 @@ class Client:
             self._violation_at = trio.current_time()
         # A replaced session that is still read would report its heartbeats again.
         if not self.is_closing:
-            self._copies = None
+            self._receiver.forget_arrivals()
         if not is_reported:
             await self._tell(structs.replace(self._detached(ending), attempt=attempt))
 
     def _detached(self, ending: DriverError) -> Detached:
-        """Return the fact that `ending` has ended or prevented a session.
-
-        `is_own` becomes `Detached.bug`, which excuses the chat. `is_refused` means that a server was reached
-        and did not let the canary in, so this machine's network works. `is_remote` means that the canary's
-        own server works, and cannot reach the server that has the room.
-        """
-        is_own = is_own_matter(ending)
-        has_other_cause = isinstance(ending, Unreachable | Unauthorized | WrongProtocol)
-        is_refused = isinstance(ending, AttachError | LongWait) and not has_other_cause
-        is_remote = isinstance(ending, RemoteRoomError)
-        name = self.canary.name
-        now = trio.current_time()
-        code = code_of(ending)
-        if self._is_closed_in_order:
-            return Detached(name, now, str(ending), is_orderly=True, code=code)
-        return Detached(name, now, str(ending), ending.violation, is_own, is_refused, is_remote, code=code)
+        return detached_fact(self.canary, ending, is_orderly=self._is_closed_in_order)
 
     # --- a session that was replaced ------------------------------------------------------------------------
 
@@ -707,7 +637,7 @@ class Client:
     async def _wait_until_done(self, opened: OpenSession) -> None:
         renew_s = self._renewal.interval_s
         phase_out = PhaseOut(
-            opened, renew_s, self._in_flight.overdue_s, self._may_still_arrive, self._awaits_answer
+            opened, renew_s, self._in_flight.overdue_s, self._receiver.may_still_arrive, self._awaits_answer
         )
         if await phase_out.wait() is OverlapEnd.SILENT:
             # The judge excuses a short gap between two sessions, unless it comes with a protocol violation. A
@@ -721,17 +651,6 @@ class Client:
 
     def _awaits_answer(self, sent_until: float) -> bool:
         return self.canary.sends and self.sender.awaits_answer(sent_until)
-
-    def _may_still_arrive(self, sent_before: float) -> dict[HeartbeatId, float]:
-        """Return the heartbeats from before a time that this canary still expects, with their send times."""
-        if not self.canary.member:  # it is in no channel
-            return {}
-        arrived = self._copies or ()
-        expected = {}
-        for heartbeat, sent_at in self._in_flight.sent_before(sent_before).items():
-            if sent_at >= self._reconnected_at and heartbeat not in arrived:
-                expected[heartbeat] = sent_at
-        return expected
 
     async def _report_broken_replaced_session(self, opened: OpenSession, ending: DriverError) -> None:
         """Report that a replaced session has ended or fallen silent while heartbeats were expected.
@@ -750,22 +669,9 @@ class Client:
         # The placer does not get this fact: the canary still has its current session.
         await self._tell_judge(structs.replace(self._detached(ending), covered=covered))
         if self._current is not None:
-            await self._tell(self._attached_fact(self._current.session, trio.current_time()))
-
-
-@asynccontextmanager
-async def _queue_for(tell: ReportFact) -> AsyncIterator[ReportReceipt]:
-    """Yield a function that does not wait. `tell` gets all its facts, in order, before the block ends."""
-    queue, facts = trio.open_memory_channel[Received | Discovered](inf)
-
-    async def forward() -> None:
-        async for fact in facts:
-            await tell(fact)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(forward)
-        with queue:
-            yield queue.send_nowait
+            await self._tell(
+                attached_fact(self.canary, self.user, self._current.session, trio.current_time())
+            )
 
 
 async def keep_sessions(clients: Sequence[Client], nursery: trio.Nursery) -> NoReturn:
@@ -785,7 +691,6 @@ async def _keep_renewing(clients: Sequence[Client], nursery: trio.Nursery) -> No
 
 async def wait_first_attempts(clients: Sequence[Client], within_s: float) -> None:
     """Wait until each of these canaries has a session or has failed to open one, or `within_s` has passed."""
-    # It polls, because an event would take memory in every client, for this rare wait.
     with trio.move_on_after(within_s):
-        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110
+        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - an event would take memory in every client, for this rare wait
             await trio.sleep(0.1)

@@ -67,7 +67,7 @@ class ReserveClient(Client):
         if self._sessions is None or not permits(trio.current_time()):
             return False
         self._renewal.stay_prepared()
-        self._reconnected_at = trio.current_time()  # it expects no heartbeat that was sent before
+        self._receiver.expects_from = trio.current_time()
         self._connect(self._sessions)
         return True
 
