@@ -7,6 +7,7 @@ drains.py       which nodes get no new connections
 limit_rule.py   when the added canaries are closed, because they may have reached a connection limit
 pinning.py      whether the load balancer keeps each account on one node
 met.py          which nodes need a canary
+answering.py    adds the nodes that sends, reads and probes reach
 census.py       whether there are `min_nodes`
 occupancy.py    collects these facts for the canaries of one region on one shard
 goals.py        why a candidate is opened

@@ -33,6 +33,10 @@ class Census:
         """Whether `min_nodes` are within reach. None until that is known."""
 
     @property
+    def is_decided(self) -> bool:
+        return self.has_enough is not None
+
+    @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(sorted(self._met_in))
 

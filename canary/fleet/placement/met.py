@@ -92,19 +92,19 @@ class MetNodes:
 
     def nodes(self, now: float) -> set[str]:
         """Return the nodes that have answered within `KEPT_S`, without the hints."""
-        if self.are_false:
+        if self.has_false_names:
             return set()
         return {node for node, at in self._answered_at.items() if now < at + KEPT_S}
 
     @property
-    def are_false(self) -> bool:
+    def has_false_names(self) -> bool:
         """Whether the names seem to be those of sessions, and not of nodes."""
         return not self.has_repeated_name and len(self._session_nodes) >= UNIQUE_MAX
 
     @property
     def may_be_more(self) -> bool:
         """False once so many sessions have brought no new name that a further node is improbable."""
-        if self.are_false:
+        if self.has_false_names:
             return False
         known = len(self._session_nodes)
         # If there were one more node, this is the chance that all these sessions have missed it.

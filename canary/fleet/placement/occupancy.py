@@ -134,7 +134,7 @@ class Occupancy:
             self.met.sampled_at = now
         # A session shows nothing about drains if the reported names are those of sessions and not of nodes,
         # or if its account may be pinned.
-        if not (self.met.are_false or self.pinning.is_repeating):
+        if not (self.met.has_false_names or self.pinning.is_repeating):
             for drained in self.drains.note_session(node, now, has_moved, occupied):
                 self.met.note_drain(drained)
 

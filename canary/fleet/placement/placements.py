@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import partial
 from math import inf
 from random import Random
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 import trio
 
@@ -51,6 +51,13 @@ URGENT_STEPS = 4
 
 A candidate misses one of three nodes five times in a row with a chance of 1 in 8. With one step a second, a
 restarted node would therefore often be without a canary for five seconds."""
+
+
+class Vacancy(NamedTuple):
+    known: int
+    """The number of known nodes."""
+    vacant: int
+    """So many of them have no canary. 0 or less means that each has one."""
 
 
 class Placements:
@@ -166,15 +173,15 @@ class Placements:
         facts = self._needs.facts(user.name, session.at)._replace(is_on_drained_node=is_drained)
         return step_for(facts) in (SessionStep.SEARCH, SessionStep.LEAVE)
 
-    def vacancy(self, shard: str) -> tuple[int, int]:
-        """Return how many nodes behind a load balancer are known, and how many of them have no canary."""
+    def vacancy(self, shard: str) -> Vacancy:
+        """Count the nodes behind a load balancer, for all regions together."""
         occupied: set[str] = set()
         reachable: set[str] = set()
         for placement in self._placements[shard].values():
             occupied.update(placement.occupancy.occupied())
             reachable.update(placement.occupancy.reachable())
         vacant = reachable - occupied
-        return len(occupied) + len(vacant), len(vacant)
+        return Vacancy(known=len(occupied) + len(vacant), vacant=len(vacant))
 
     async def start(self, nursery: trio.Nursery, random: Random) -> None:
         """Spread the canaries over the nodes, and go on in a task of `nursery`."""

@@ -257,7 +257,7 @@ class Searches:
         occupancy = self._occupancy
         if self._turns.every_s == inf:
             return False
-        has_names = not self._met.are_false and bool(occupancy.occupied())
+        has_names = not self._met.has_false_names and bool(occupancy.occupied())
         if not has_names:  # canary cannot see which nodes it has tested, so it must keep moving
             return occupancy.shard.min_nodes > 1 and not self._keeps_sessions
         if occupancy.can_add_canary:
