@@ -240,7 +240,7 @@ class Client:
         return self._replaced.still_read > 0
 
     @property
-    def has_no_way_back(self) -> bool:
+    def must_use_newest_session(self) -> bool:
         """Whether the chat serves only a user's newest session, so that canary cannot decline a new one."""
         return getattr(self.driver, "serves_newest_session", False)
 
@@ -324,7 +324,7 @@ class Client:
         """
         now = trio.current_time()
         has_one_session = self.attached and not self.has_two_sessions
-        if self._renewal.is_regular_near(now) or not has_one_session or self.has_no_way_back:
+        if self._renewal.is_regular_near(now) or not has_one_session or self.must_use_newest_session:
             return False
         if self._sessions is not None and permits(now):
             self._connect(self._sessions, is_test=True)
@@ -354,7 +354,9 @@ class Client:
 
     def _may_renew(self) -> bool:
         # If the new session cannot be declined, a renewal would end a session that the placer must keep.
-        loses_kept_session = self.has_no_way_back and self.placer is not None and self.placer.keeps(self)
+        loses_kept_session = (
+            self.must_use_newest_session and self.placer is not None and self.placer.keeps(self)
+        )
         if not self.attached or self.is_connecting:
             return False
         return self._must_move or not loses_kept_session
@@ -455,7 +457,9 @@ class Client:
         if is_test and self.attached:
             return False
         has_other_address_or_user = self._must_move or user.name != self.user.name
-        can_keep_old_session = self.attached and not self.has_no_way_back and not has_other_address_or_user
+        can_keep_old_session = (
+            self.attached and not self.must_use_newest_session and not has_other_address_or_user
+        )
         # A serving canary needs a session, so without a usable old one the placer must accept this one. A
         # reserve canary that does not serve yet can do without any.
         is_forced = self.is_serving and not can_keep_old_session

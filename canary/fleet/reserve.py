@@ -190,9 +190,9 @@ class Reserve:
     def can_grow(self) -> bool:
         """Whether a further canary may be enlisted now.
 
-        The reserve is never used on a chat that serves only a user's newest session (`has_no_way_back`).
+        The reserve is never used on a chat that serves only a user's newest session.
         """
-        if trio.current_time() < self._paused_until or self.clients[0].has_no_way_back:
+        if trio.current_time() < self._paused_until or self.clients[0].must_use_newest_session:
             return False
         return self.serving < len(self.clients)
 

@@ -10,7 +10,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from canary.events import Alarm, Aspect, Attempted, Change, Kind, Tier, Trial, Tried, Verdict
-from canary.fleet.placement.schedule import SEARCH_S
+from canary.fleet.placement.schedule import BURST_S
 from canary.outputs.briefing import briefing
 from canary.outputs.log.entries import LogBuilder
 from canary.testing.memory import Build, MemoryNetwork
@@ -119,7 +119,7 @@ def test_failing_handshakes_page_as_unconnectable(handshake, nodes, period_s, re
         network.handshake, network.broken = handshake, nodes
         await until(simulation.incidents, 290)
         if resolves:
-            await trio.sleep(SEARCH_S)
+            await trio.sleep(BURST_S)
             calls = await count_calls(network, 40)
             assert calls["connect"] <= 8, "two test clients retry every 20 s, beside the regular tests"
             assert calls[SEND] == 3 * 40 / period_s

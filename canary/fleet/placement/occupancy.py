@@ -74,9 +74,9 @@ class Occupancy:
         """When each canary that is spread over the nodes began to test its node."""
         self.visited: dict[str, None] = {}
         """The nodes that have had a canary, the latest last."""
-        self.covered = 0
+        self.peak_occupied = 0
         """The recent peak of the number of occupied nodes. If fewer are now, a node has probably stopped."""
-        self.covered_at = -inf
+        self.peak_at = -inf
         """When that peak was last seen. It is forgotten `AWAIT_NODE_S` later."""
 
     @property
@@ -84,7 +84,21 @@ class Occupancy:
         """Whether a load balancer chooses the nodes of these canaries."""
         return bool(self.arrived_at)
 
-    def places(self, client: Client) -> bool:
+    @property
+    def is_spot_check(self) -> bool:
+        return self.turns.is_one_lap
+
+    @property
+    def permits_turns(self) -> bool:
+        """False if extra traffic is off, or the canaries are web pages."""
+        return self.turns.every_s < inf
+
+    @property
+    def keeps_sessions(self) -> bool:
+        """Whether a canary leaves its node only for one that has had no canary yet, as in a spot check."""
+        return self.turns.renew_s == inf
+
+    def spreads(self, client: Client) -> bool:
         """Return whether this canary is one of those that are spread over the nodes."""
         return client in self.arrived_at
 
@@ -97,7 +111,7 @@ class Occupancy:
         is_drained = node in self.drains.drained
         is_unwanted = not client.is_serving and self.reserve is not None and not self.reserve.can_grow
         # In a spot check, the first member stays on its node, and the others visit all nodes.
-        stays_in_check = self.turns.is_one_lap and client in self.members[:1]
+        stays_in_check = self.is_spot_check and client in self.members[:1]
         facts = self.needs.facts(client.canary.name, client.opened_at)
         facts = facts._replace(
             is_unwanted=is_unwanted,
@@ -111,10 +125,10 @@ class Occupancy:
 
     def _is_surplus(self, client: Client) -> bool:
         """Return True for a canary of the reserve whose node has another member, while nothing fails."""
-        is_added = client.canary.is_reserve and self.places(client)
+        is_added = client.canary.is_reserve and self.spreads(client)
         if not is_added or not client.attached:
             return False
-        if self.reserve is None or not self.reserve.may_shrink or self.turns.is_one_lap:
+        if self.reserve is None or not self.reserve.may_shrink or self.is_spot_check:
             return False
         return _has_other_client(client.node, client, self.members) and self.has_stayed(client)
 
@@ -127,7 +141,7 @@ class Occupancy:
         if not is_named(node):
             return
         self.met.note_session(node, now)
-        if self.places(client):
+        if self.spreads(client):
             self.census.count(node, occupied)
         has_moved = self.pinning.note_session(client.canary.name, client.node, node)
         if not self.pinning.is_stuck(client.canary.name):
@@ -152,9 +166,9 @@ class Occupancy:
     def advance(self, now: float) -> None:
         occupied = self.occupied()
         self.met.note_alive((node for node in occupied if node not in self.drains.drained), now)
-        if len(occupied) >= self.covered or now >= self.covered_at + AWAIT_NODE_S:
-            self.covered = len(occupied)
-            self.covered_at = now
+        if len(occupied) >= self.peak_occupied or now >= self.peak_at + AWAIT_NODE_S:
+            self.peak_occupied = len(occupied)
+            self.peak_at = now
 
     @property
     def members(self) -> list[Client]:
@@ -170,8 +184,7 @@ class Occupancy:
     def can_add_canary(self) -> bool:
         """Whether a vacant node gets a canary of the reserve, now or soon."""
         has_reserve = self.reserve is not None and self.reserve.can_grow
-        may_open_candidates = self.turns.every_s < inf  # inf: extra traffic is off, or canaries are web pages
-        return has_reserve and may_open_candidates
+        return has_reserve and self.permits_turns
 
     @property
     def node_count(self) -> int:
@@ -195,7 +208,7 @@ class Occupancy:
 
     def awaits_node(self, now: float) -> bool:
         """Return True for `AWAIT_NODE_S` after a node has lost its canary, until as many have one again."""
-        return now < self.covered_at + AWAIT_NODE_S and len(self.occupied()) < self.covered
+        return now < self.peak_at + AWAIT_NODE_S and len(self.occupied()) < self.peak_occupied
 
     def has_stayed(self, client: Client) -> bool:
         """Return True if a canary has been on its node for long enough to show a fault there."""

@@ -17,12 +17,8 @@ The life of a candidate:
 A client also opens sessions by itself: its regular renewals, and after it has lost a session. Those pass
 step 2 too. A *test* of connecting is a session that is closed at once, unless it is a candidate as well.
 
-Three things are called a search:
-
-    `searches`                                  looks for nodes that need a canary
-    `schedule.is_searching`                     the minute of quick tests after a failed attempt to connect
-    `needs.is_searching`, `SessionStep.SEARCH`  the judge looks for a failure that has lost its *witnesses*,
-                                                the sessions on which it has shown
+The class `Searches` looks for nodes. `needs.is_searching` and `SessionStep.SEARCH` are about another search:
+the judge looks for a failure that has lost its *witnesses*, the sessions on which it has shown.
 
 `pay` is always a function that gets the time, and returns whether the budget permits one further session.
 """
@@ -101,8 +97,8 @@ class SessionPlacement:
         """Return whether the canary uses its new session on `node`. If `is_forced`, it has no other."""
         occupancy = self.occupancy
         step = occupancy.step(client, has_ended=is_forced)
-        is_spread_over_nodes = occupancy.places(client)
-        is_wanted = self._wants(client, node, step)
+        is_spread_over_nodes = occupancy.spreads(client)
+        is_wanted = self._evaluate_session(client, node, step)
         match step:
             case SessionStep.OPEN | SessionStep.LEAVE:
                 is_accepted = True
@@ -119,18 +115,16 @@ class SessionPlacement:
             self._pace.note_renewal(client)  # any accepted session makes up for a declined renewal
         return is_accepted
 
-    def _wants(self, client: Client, node: str, step: SessionStep) -> bool:
-        """Return whether a new session on this node serves the purpose for which it was opened."""
+    def _evaluate_session(self, client: Client, node: str, step: SessionStep) -> bool:
+        """Return whether a new session on this node serves the purpose for which it was opened.
+
+        The result is also recorded, for the pace of the next candidates.
+        """
         occupancy = self.occupancy
         candidate = self._candidate
         if candidate is not None and candidate.client is client and not candidate.is_answered:
-            candidate.is_answered = True
-            # A node without a name can renew a session. It is no reason to add a canary of the reserve.
-            is_wanted = candidate.wants(node) if is_named(node) else client.is_serving
-            if is_wanted:
-                self._pace.note_reached(candidate.goal)
-            return is_wanted
-        if not occupancy.places(client):
+            return self._evaluate_candidate(candidate, node)
+        if not occupancy.spreads(client):
             return True
         if step is SessionStep.SEARCH:
             needs = occupancy.needs
@@ -138,7 +132,18 @@ class SessionPlacement:
             # To find a failure that has lost its witnesses, the canary may leave its own node vacant.
             may_vacate = needs.is_searching(shard) and node not in needs.failing_nodes(shard)
             return may_vacate or occupancy.loses_nothing(client, node)
-        # It is a regular renewal.
+        return self._evaluate_regular_renewal(client, node)
+
+    def _evaluate_candidate(self, candidate: Candidate, node: str) -> bool:
+        candidate.is_answered = True
+        # A node without a name can renew a session. It is no reason to add a canary of the reserve.
+        is_wanted = candidate.wants(node) if is_named(node) else candidate.client.is_serving
+        if is_wanted:
+            self._pace.note_reached(candidate.goal)
+        return is_wanted
+
+    def _evaluate_regular_renewal(self, client: Client, node: str) -> bool:
+        occupancy = self.occupancy
         if self._searches.takes_turns() and not occupancy.has_stayed(client):
             return False  # a turn has brought it to its node, which it has not tested for long enough
         if occupancy.may_renew_on(client, node):
@@ -156,11 +161,10 @@ class SessionPlacement:
         """
         occupancy = self.occupancy
         has_balanced_nodes = occupancy.is_behind_one_address and occupancy.is_spreading
-        is_spot_check = occupancy.turns.is_one_lap
-        if not has_balanced_nodes or is_spot_check:
+        if not has_balanced_nodes or occupancy.is_spot_check:
             return True
-        if self.schedule.is_searching(trio.current_time()):
-            # One of the quick tests is nearly always open. A renewal that waited for them would never begin.
+        if self.schedule.is_in_burst(trio.current_time()):
+            # A test of the burst is nearly always open. A renewal that waited for them would never begin.
             return not any(client.is_closing for client in occupancy.clients)
         return not self._has_second_session
 
@@ -196,17 +200,17 @@ class SessionPlacement:
         if self.schedule.is_urgent(now):
             # The budget pauses ordinary extra traffic while the chat seems overloaded, as it does in most
             # failures. These tests must locate the failure, so they are exempt from that pause.
-            self._test_extra(now, budget.spend_on_alert)
+            self._begin_extra_tests(now, budget.spend_on_alert)
         elif not self.occupancy.needs.is_searching(self.occupancy.shard.name):
             # The search for a failure without witnesses gets the whole budget. Its sessions are tests too.
-            self._test_extra(now, partial(budget.spend, Extra.RENEWAL))
+            self._begin_extra_tests(now, partial(budget.spend, Extra.RENEWAL))
         if not self.schedule.is_due(now):
             return
         if self.occupancy.is_behind_one_address and self._has_second_session:
             return
-        self._test_regularly(now)
+        self._begin_regular_test(now)
 
-    def _test_extra(self, now: float, pay: Callable[[float], bool]) -> None:
+    def _begin_extra_tests(self, now: float, pay: Callable[[float], bool]) -> None:
         for client in self.schedule.extra(now):
             has_begun = self._begin_test(client, now, pay)
             if has_begun and client.canary.is_balanced:
@@ -215,13 +219,13 @@ class SessionPlacement:
     def _begin_test(self, client: Client, now: float, pay: Callable[[float], bool]) -> bool:
         # If the chat serves only a user's newest session, a test would displace the present one. Such a
         # canary tests with a renewal, and so does one that is a web page.
-        must_renew = client.has_no_way_back or self.occupancy.shard.driver.opens_pages
+        must_renew = client.must_use_newest_session or self.occupancy.shard.driver.opens_pages
         has_begun = client.renew_early(pay) if must_renew else client.connect_beside(pay)
         if has_begun:
             self.schedule.note_attempt(client, now)
         return has_begun
 
-    def _test_regularly(self, now: float) -> None:
+    def _begin_regular_test(self, now: float) -> None:
         """Begin one test. If possible it is a candidate, which also looks for nodes."""
         self._end_candidate(now)
         if self.occupancy.is_spreading and self._candidate is None:
@@ -288,11 +292,11 @@ class SessionPlacement:
 
     def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
-        # `covered_at` is the last moment before a node lost its canary.
-        is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.covered_at + UNNOTICED_S
-        # The pause is short while a node restarts, and during the quick tests after a failure. It is also
+        # `peak_at` is the last moment before a node lost its canary.
+        is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.peak_at + UNNOTICED_S
+        # The pause is short while a node restarts, and during the burst of tests after a failure. It is also
         # short after the attempt of an idle canary, because the reserve has a pause of its own.
-        if is_restart or not client.is_serving or self.schedule.is_searching(now):
+        if is_restart or not client.is_serving or self.schedule.is_in_burst(now):
             return STEP_S
         return TURN_S
 

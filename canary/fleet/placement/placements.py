@@ -91,20 +91,17 @@ class Placements:
         self._placements: dict[str, dict[str, SessionPlacement]] = {}
         """By shard and region."""
         self._shard_of = {client.canary.name: client.canary.shard for client in clients}
-        self._unread_since: dict[str, float] = {}
+        self._reads_fail_since: dict[str, float] = {}
         """By shard, when the first of the reads began that have failed in a row."""
         self.handlers = EventHandlers(
-            {Alarm: self._follow_alarm, RenewalDue: self._request_renewal, Tried: self._note_read}
+            {Alarm: self._follow_alarm, RenewalDue: self._note_renewal_due, Tried: self._note_read}
         )
         self._shards = {shard.name: shard for shard in plan.config.shards}
         self.censuses = {name: Census(shard.min_nodes) for name, shard in self._shards.items()}
         self.met = {name: MetNodes() for name in self._shards}
         self._balanced: dict[SessionPlacement, SendPlacement] = {}
         """The placements behind a load balancer, each with that of its senders' HTTP connections."""
-        groups: dict[tuple[str, str], list[Client]] = {}
-        for client in clients:
-            groups.setdefault((client.canary.shard, client.canary.region), []).append(client)
-        for (name, region), group in groups.items():
+        for (name, region), group in _by_shard_and_region(clients).items():
             shard = self._shards[name]
             turns = turns_of_check(plan.config, shard) if is_check else turns_of(plan.config, shard)
             if keeps_sessions:
@@ -113,14 +110,18 @@ class Placements:
             occupancy = Occupancy(shard, group, self.censuses[name], self.met[name], turns, needs, reserve)
             every_s = connect_every_s(plan.config, shard)
             schedule = ConnectSchedule(group, every_s, partial(is_connect_in_doubt, name))
-            placement = SessionPlacement(occupancy, schedule, limit_rules.get(name))
-            self._placements.setdefault(name, {})[region] = placement
-            for client in group:
-                client.placer = placement
-            if occupancy.members:  # empty unless a load balancer chooses the nodes
-                self._balanced[placement] = SendPlacement(group, turns, occupancy.step)
-                for client in group:
-                    client.prepare_renewal()
+            self._add(SessionPlacement(occupancy, schedule, limit_rules.get(name)), region)
+
+    def _add(self, placement: SessionPlacement, region: str) -> None:
+        """Make a placement the placer of its clients. Behind a load balancer, place their sends too."""
+        occupancy = placement.occupancy
+        self._placements.setdefault(occupancy.shard.name, {})[region] = placement
+        for client in occupancy.clients:
+            client.placer = placement
+        if occupancy.members:  # empty unless a load balancer chooses the nodes
+            self._balanced[placement] = SendPlacement(occupancy.clients, occupancy.turns, occupancy.step)
+            for client in occupancy.clients:
+                client.prepare_renewal()
 
     def _follow_alarm(self, alarm: Alarm) -> None:
         # An alarm about sessions needs no rounds. Its failed attempts are repeated in any case, and with
@@ -131,7 +132,7 @@ class Placements:
             placement.schedule.note_alarm(alarm.onset_at if needs_tests else inf)  # inf ends the rounds
             self._test(placement)
 
-    def _request_renewal(self, due: RenewalDue) -> None:
+    def _note_renewal_due(self, due: RenewalDue) -> None:
         self._request_round(self._shard_of[due.canary], due.at)
 
     def _note_read(self, call: Tried) -> None:
@@ -146,12 +147,12 @@ class Placements:
         # A slow read had a connection, an excused one is canary's fault, and one with a remedy is forbidden.
         has_failed = bool(call.error) and not (call.is_slow or call.excused or call.remedy)
         if not has_failed:
-            self._unread_since.pop(shard, None)
-        elif shard in self._unread_since:
+            self._reads_fail_since.pop(shard, None)
+        elif shard in self._reads_fail_since:
             # Tests count if they were made since the first of these reads, and are still recent.
-            self._request_round(shard, max(self._unread_since[shard], call.at - RETEST_S))
+            self._request_round(shard, max(self._reads_fail_since[shard], call.at - RETEST_S))
         else:
-            self._unread_since[shard] = call.began_at
+            self._reads_fail_since[shard] = call.began_at
 
     def _request_round(self, shard: str, from_at: float) -> None:
         for placement in self._placements[shard].values():
@@ -198,11 +199,14 @@ class Placements:
         """Return the placements that seem to have several nodes behind their load balancer."""
         return [placement for placement in self._balanced if placement.occupancy.is_spreading]
 
-    def _members(self) -> list[Client]:
+    def _spreading_members(self) -> list[Client]:
         members = []
         for placement in self._spreading():
             members += placement.occupancy.members
         return members
+
+    def _has_closing_session(self) -> bool:
+        return any(client.is_closing for client in self._spreading_members())
 
     def _hurry(self, *goals: Goal) -> bool:
         """Let each placement open its next candidate. Return True if any has still something to do."""
@@ -216,7 +220,7 @@ class Placements:
         with trio.move_on_after(SPREAD_S):
             # Also wait until the replaced sessions have closed. They would receive the first heartbeats in
             # place of the new ones. The loop polls, because `_hurry` also opens the next candidate.
-            while self._hurry(*AT_START) or any(client.is_closing for client in self._members()):
+            while self._hurry(*AT_START) or self._has_closing_session():
                 for placement in self._spreading():
                     self._test(placement)
                 await trio.sleep(HURRIED_STEP_S)
@@ -225,7 +229,7 @@ class Placements:
         """Move the canaries of a spot check from node to node."""
         while True:
             await trio.sleep(HURRIED_STEP_S)
-            for client in self._members():
+            for client in self._spreading_members():
                 client.prepare_renewal()
             self._hurry(*AT_START, Goal.TURN)
             self._place_sends(nursery)
@@ -263,3 +267,10 @@ class Placements:
         # The faster search for a stopped node ends when half of the budget is spent.
         awaits_node = occupancy.awaits_node(now) and self._budgets[occupancy.shard.name].is_half_full(now)
         return awaits_node or placement.schedule.is_urgent(now)
+
+
+def _by_shard_and_region(clients: Sequence[Client]) -> dict[tuple[str, str], list[Client]]:
+    groups: dict[tuple[str, str], list[Client]] = {}
+    for client in clients:
+        groups.setdefault((client.canary.shard, client.canary.region), []).append(client)
+    return groups

@@ -6,12 +6,12 @@ There are four reasons for a test:
 
     reason     when                                     who tests
     regular    at a fixed pace                          one member
-    search     for `SEARCH_S` after a failed attempt    all members, at `SEARCH_EVERY_S`
-    follow-up  after the search, until the doubt ends   the canaries that have failed, at a slower pace
+    burst      for `BURST_S` after a failed attempt     all members, at `BURST_EVERY_S`
+    follow-up  after the burst, until the doubt ends    the canaries that have failed, at a slower pace
     round      during an alarm, or on request           a few members, once each
 
 An alert states whether clients can connect, from the tests of the last half minute. Rounds make sure that it
-has some. They are not the rounds of heartbeats, and this search is not the one for nodes in `searches`.
+has some. They are not the rounds of heartbeats.
 
 All but the regular tests are *extra*, and count against the shard's budget of extra traffic.
 `SessionPlacement` asks `is_due` and `extra`, begins the tests, and reports to the `note_` methods.
@@ -27,11 +27,11 @@ from canary.events import Tried
 from canary.fleet.client import Client
 from canary.judge.record.measuring.calls import RETEST_S, RETESTED_MIN
 
-SEARCH_S = 60.0
-"""The length of the search that follows the first failure at a node."""
+BURST_S = 60.0
+"""The length of the burst that follows the first failure at a node."""
 
-SEARCH_EVERY_S = 2.0
-"""During a search, each member tests at this interval."""
+BURST_EVERY_S = 2.0
+"""During a burst, each member tests at this interval."""
 
 WORKING_EVERY_S = 5.0
 """The interval of a follow-up, if the canary's latest test has succeeded.
@@ -68,15 +68,15 @@ class ConnectSchedule:
         """So many members test in a round: one for each sender, and at least `RETESTED_MIN`."""
         self._round_from = -inf
         """Tests from this time on count for the round."""
-        self._search_until = -inf
+        self._burst_until = -inf
         self._alarm_from = inf
         """The onset of the alarm that needs rounds. inf: there is none."""
         self._is_failing: dict[Client, bool] = {}
         """For each canary that has failed since the doubt began, whether its latest attempt has."""
         self._failing_nodes: set[str] = set()
-        """The nodes that have failed since then. Only the first failure at each begins a search."""
+        """The nodes that have failed since then. Only the first failure at each begins a burst."""
         if is_in_doubt():  # an earlier run has left a failure open
-            self._search_until = now + SEARCH_S
+            self._burst_until = now + BURST_S
             self._is_failing = {client: False for client in clients if client.is_serving}
 
     def note_attempt(self, client: Client, began_at: float) -> None:
@@ -92,7 +92,7 @@ class ConnectSchedule:
             self._is_failing[client] = bool(attempt.error)
         if attempt.error and attempt.node not in self._failing_nodes:
             self._failing_nodes.add(attempt.node)
-            self._search_until = attempt.at + SEARCH_S
+            self._burst_until = attempt.at + BURST_S
 
     def request_round(self, from_at: float) -> None:
         """Have some members test, unless enough have done so since this time."""
@@ -112,26 +112,26 @@ class ConnectSchedule:
         attached = [client for client in members if client.attached]
         return sorted(attached, key=self._tried_at.__getitem__)
 
-    def is_searching(self, now: float) -> bool:
+    def is_in_burst(self, now: float) -> bool:
         """Return True during the quick tests after a failure."""
-        return now < self._search_until
+        return now < self._burst_until
 
     def is_urgent(self, now: float) -> bool:
         """Return True while an alarm or an alert waits for the extra tests."""
-        return self.is_searching(now) or bool(self._due_for_round(now))
+        return self.is_in_burst(now) or bool(self._due_for_round(now))
 
     def extra(self, now: float) -> list[Client]:
         """Return the canaries whose extra test is due, the most urgent first."""
         return list(dict.fromkeys([*self._due_for_failure(now), *self._due_for_round(now)]))
 
     def _due_for_failure(self, now: float) -> list[Client]:
-        """Return the canaries whose test of the search, or whose follow-up, is due.
+        """Return the canaries whose test of the burst, or whose follow-up, is due.
 
         If a follow-up is due and the judge has no doubt left, this forgets the failures, which ends them all.
         """
-        if self.is_searching(now):
-            searching = dict.fromkeys([*self.members(), *self._is_failing], SEARCH_EVERY_S)
-            return self._overdue(searching, now)
+        if self.is_in_burst(now):
+            intervals_s = dict.fromkeys([*self.members(), *self._is_failing], BURST_EVERY_S)
+            return self._overdue(intervals_s, now)
         intervals_s = {client: self._interval_s(client) for client in self._is_failing}
         due = self._overdue(intervals_s, now)
         if due and not self._is_in_doubt():  # the failure is over

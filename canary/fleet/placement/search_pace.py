@@ -43,8 +43,7 @@ class SearchPace:
 
     def __init__(self, occupancy: Occupancy) -> None:
         self._occupancy = occupancy
-        takes_turns = occupancy.turns.every_s < inf
-        self.keeps_exploring = takes_turns and not occupancy.shard.driver.opens_pages
+        self.keeps_exploring = occupancy.permits_turns and not occupancy.shard.driver.opens_pages
         """Whether to look for new and drained nodes after the start."""
         self.tries = Counter[Goal]()
         """The candidates for each goal since it was last reached."""
@@ -134,7 +133,7 @@ class SearchPace:
     @property
     def _is_counting_nodes(self) -> bool:
         """True until it is known whether `min_nodes` are within reach."""
-        return self._occupancy.census.has_enough is None
+        return not self._occupancy.census.is_decided
 
     @property
     def _quick_tries(self) -> int:

@@ -17,20 +17,14 @@ Example: the nodes are `a`, `b` and `c`, and the canaries are on `a`, `a` and `b
 A canary on `a` opens a candidate, which is declined if it lands on `a` or `b`, and accepted on `c`.
 
 Some balancers *pin* each account to one node. Reconnecting then moves no canary, and only another account
-can reach a vacant node; see `_changing_accounts`.
-
-Three settings of `Turns` change the search:
-
-    every_s = inf    no turns and no exploring: extra traffic is off, or the canaries are web pages
-    renew_s = inf    the run keeps its sessions, as a spot check does. A canary moves only to an untested node
-    stay_s           a canary stays so long on a node before its turn, so that a fault there can show
+can reach a vacant node; see `_try_other_accounts`.
 """
 
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from functools import partial
-from math import inf
 from operator import eq
+from typing import NamedTuple
 
 from canary.fleet.client import Client
 from canary.fleet.placement.goals import Candidate, Goal
@@ -42,6 +36,15 @@ from canary.judge.turns import TURN_TRIES
 
 ACCOUNTS_PER_NODE = 5
 """If accounts are pinned to nodes, canary looks for further nodes with up to so many for each known one."""
+
+
+class _Movers(NamedTuple):
+    """The members that may move. In both lists, the one that has been on its node for longest is first."""
+
+    movable: list[Client]
+    """They may move for any goal."""
+    sharing: list[Client]
+    """They may leave a shared node for a vacant one. That includes those with the step KEEP_OR_SPREAD."""
 
 
 class Searches:
@@ -58,23 +61,22 @@ class Searches:
         """Yield candidates for each goal that is not reached, the most urgent first."""
         occupancy = self._occupancy
         occupied = occupancy.occupied()
-        movable, sharing = self._members_that_may_move(occupied)
-        yield from self._recalling()
+        movable, sharing = self._movers(occupied)
+        yield from self._recall_canary()
         # If the vacant nodes are missed again and again, an outsider may be in the way. So with 12 quick
         # tries, the 12th, 24th, ... candidate for SPREAD is that of such an outsider, if there is one.
         if self._pace.is_last_of_series(Goal.SPREAD):
-            yield from self._making_way()
+            yield from self._clear_vacant_nodes()
         if occupancy.pinning.is_pinned:
-            yield from self._changing_accounts(sharing, now)
+            yield from self._try_other_accounts(sharing, now)
         else:
-            yield from self._spreading(sharing, now)
-            yield from self._adding(sharing, now)
-        yield from self._renewing(movable)
+            yield from self._leave_shared_node(sharing, now)
+            yield from self._add_canary(sharing, now)
+        yield from self._retry_renewal(movable)
         if movable and not sharing:  # a member that shares its node can move without leaving it vacant
-            yield from self._turning(movable[0], now)
-        # `has_enough` is None until it is known whether `min_nodes` are within reach.
-        if occupied and (self._pace.keeps_exploring or occupancy.census.has_enough is None):
-            yield from self._exploring(now)
+            yield from self._take_turn(movable[0], now)
+        if occupied and (self._pace.keeps_exploring or not occupancy.census.is_decided):
+            yield from self._explore(now)
 
     def for_test(self, now: float) -> Iterator[Candidate]:
         """Yield the candidates that can serve as a regular test of connecting."""
@@ -83,12 +85,7 @@ class Searches:
             if candidate.goal is Goal.EXPLORE or (is_member and self._pace.replaces_exploring(candidate)):
                 yield candidate
 
-    def _members_that_may_move(self, occupied: Counter[str]) -> tuple[list[Client], list[Client]]:
-        """Return those that may move for any goal, and those that may leave a shared node for a vacant one.
-
-        A member with the step KEEP_OR_SPREAD can be only in the second list. In both, the member that has
-        been on its node for longest is first.
-        """
+    def _movers(self, occupied: Counter[str]) -> _Movers:
         occupancy = self._occupancy
         movable: list[Client] = []
         sharing: list[Client] = []
@@ -100,16 +97,12 @@ class Searches:
                 movable.append(client)
             if occupied[client.node] > 1 and step is not SessionStep.KEEP:
                 sharing.append(client)
-        return movable, sharing
-
-    @property
-    def _keeps_sessions(self) -> bool:
-        return self._turns.renew_s == inf
+        return _Movers(movable, sharing)
 
     def _next_idle(self) -> ReserveClient | None:
         return self._reserve.next_idle() if self._reserve else None
 
-    def _recalling(self) -> Iterator[Candidate]:
+    def _recall_canary(self) -> Iterator[Candidate]:
         """Yield a canary of the reserve that was serving when the agent restarted during a failure.
 
         The failure may have shown on this canary, and only such routes can prove its end. So it returns even
@@ -119,7 +112,7 @@ class Searches:
         if idle is not None and idle.reserve.is_recalled(idle):
             yield Candidate(Goal.SPREAD, idle, _wants_any_node)
 
-    def _making_way(self) -> Iterator[Candidate]:
+    def _clear_vacant_nodes(self) -> Iterator[Candidate]:
         """Yield the outsiders on vacant nodes, so that they leave.
 
         With least connections, the session of an outsider may keep the members away from its node. A vacant
@@ -130,7 +123,7 @@ class Searches:
             if client.node in vacant:
                 yield Candidate(Goal.SPREAD, client, lambda node: node not in vacant)
 
-    def _spreading(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+    def _leave_shared_node(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield a canary that shares its node, for a vacant node."""
         occupancy = self._occupancy
         members = occupancy.members
@@ -146,17 +139,16 @@ class Searches:
         elif sharing and self._lacks_node(now):
             yield Candidate(Goal.SPREAD, self._rotated(sharing)[0], self._is_unoccupied)
 
-    def _adding(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+    def _add_canary(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield a canary of the reserve for a vacant node that no member can take."""
         occupancy = self._occupancy
         members = occupancy.members
         idle = self._next_idle()
         if idle is None:
             return
-        # A node has just stopped, and the members are fewer than the nodes that were occupied before
-        # (`covered`). So they are too few to occupy it again when it returns.
-        is_awaited = occupancy.awaits_node(now) and occupancy.covered > len(members)
-        needs_canary = is_awaited or bool(occupancy.vacant())
+        # A node has just stopped, and the members are too few to occupy it again when it returns.
+        lacks_canary_for_return = occupancy.awaits_node(now) and occupancy.peak_occupied > len(members)
+        needs_canary = lacks_canary_for_return or bool(occupancy.vacant())
         # A member that shares its node, or is reconnecting, may still take the vacant node.
         are_all_placed = not sharing and all(client.node for client in members)
         # Until a name has repeated, the names may be those of sessions. Each would look like a further node,
@@ -164,11 +156,8 @@ class Searches:
         if needs_canary and are_all_placed and self._met.has_repeated_name:
             yield Candidate(Goal.SPREAD, idle, self._is_unoccupied)
 
-    def _changing_accounts(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
-        """Replace `_spreading` and `_adding` while accounts are pinned, and reconnecting moves no canary.
-
-        Yield the idle canaries whose account is untried, or is known to lead to a vacant node.
-        """
+    def _try_other_accounts(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+        """Yield the idle canaries whose pinned account is untried, or is known to lead to a vacant node."""
         occupancy = self._occupancy
         nodes = occupancy.reachable()
         occupied = occupancy.occupied()
@@ -189,14 +178,14 @@ class Searches:
             if may_have_moved:
                 yield Candidate(Goal.SPREAD, self._rotated(may_have_moved)[0], self._is_unoccupied)
 
-    def _renewing(self, movable: Sequence[Client]) -> Iterator[Candidate]:
+    def _retry_renewal(self, movable: Sequence[Client]) -> Iterator[Candidate]:
         """Yield the first canary whose regular renewal was declined."""
         for client in movable:
             if client in self._pace.renewal_tries_left:
                 yield Candidate(Goal.RENEW, client, partial(self._occupancy.may_renew_on, client))
                 return
 
-    def _turning(self, client: Client, now: float) -> Iterator[Candidate]:
+    def _take_turn(self, client: Client, now: float) -> Iterator[Candidate]:
         """Yield this canary, if it is time for its turn to another node."""
         occupancy = self._occupancy
         # `every_s` spaces the moves of all members, and `has_stayed` those of this one.
@@ -204,7 +193,7 @@ class Searches:
         if is_time and self.takes_turns() and occupancy.has_stayed(client):
             yield Candidate(Goal.TURN, client, partial(self._may_turn_to, client))
 
-    def _exploring(self, now: float) -> Iterator[Candidate]:
+    def _explore(self, now: float) -> Iterator[Candidate]:
         """Yield candidates whose purpose is to show on which node a new session lands.
 
         They are declined, with two exceptions. An outsider leaves a node that may be drained. A canary of the
@@ -217,7 +206,11 @@ class Searches:
             if not client.canary.member and suspects(client.node):
                 yield Candidate(Goal.EXPLORE, client, lambda node: not suspects(node))
         for client in self._rotated([*occupancy.members, *self._idle_accounts()]):
-            if client.has_no_way_back and not self._met.may_be_more and not occupancy.has_stayed(client):
+            if (
+                client.must_use_newest_session
+                and not self._met.may_be_more
+                and not occupancy.has_stayed(client)
+            ):
                 # The chat serves only a user's newest session, so this candidate could not be declined. The
                 # canary would leave a node that it has not tested yet, and no unknown node is likely.
                 continue
@@ -255,14 +248,14 @@ class Searches:
     def takes_turns(self) -> bool:
         """Return whether the canaries must move from node to node, to test them all."""
         occupancy = self._occupancy
-        if self._turns.every_s == inf:
+        if not occupancy.permits_turns:
             return False
         has_names = not self._met.has_false_names and bool(occupancy.occupied())
         if not has_names:  # canary cannot see which nodes it has tested, so it must keep moving
-            return occupancy.shard.min_nodes > 1 and not self._keeps_sessions
+            return occupancy.shard.min_nodes > 1 and not occupancy.keeps_sessions
         if occupancy.can_add_canary:
             return False  # the vacant nodes get canaries of their own
-        if self._keeps_sessions:  # it leaves a node only for one that is not tested yet
+        if occupancy.keeps_sessions:  # it leaves a node only for one that is not tested yet
             return any(node not in occupancy.visited for node in occupancy.vacant())
         return occupancy.node_count > len(occupancy.members)
 
@@ -275,7 +268,7 @@ class Searches:
         vacant node is accepted.
         """
         occupancy = self._occupancy
-        if self._keeps_sessions:
+        if occupancy.keeps_sessions:
             return node not in occupancy.visited
         # This is members + (nodes - members) // 2. `visited` has the latest arrival last.
         recent_count = (occupancy.node_count + len(occupancy.members)) // 2

@@ -16,7 +16,7 @@ from canary.fleet.client import Client, keep_sessions
 from canary.fleet.coverage import CoverageCheck
 from canary.fleet.placement.placements import Placements
 from canary.fleet.placement.rules import SessionFacts
-from canary.fleet.placement.schedule import SAMPLE_EVERY_S, SEARCH_EVERY_S, SEARCH_S
+from canary.fleet.placement.schedule import BURST_EVERY_S, BURST_S, SAMPLE_EVERY_S
 from canary.judge.turns import STAY_S, TURN_S, search_s
 from canary.plan import CONNECT_MIN_S, make_plan
 from tests.fleet.planned import PlannedSession
@@ -256,7 +256,7 @@ async def test_lasting_strain_slows_the_search_for_a_restarted_node(autojump_clo
 
 @pytest.mark.parametrize(
     ("choose", "most"),
-    [(refuse, 15 + 3 * 60 / SEARCH_EVERY_S), (lambda: "a", 130)],
+    [(refuse, 15 + 3 * 60 / BURST_EVERY_S), (lambda: "a", 130)],
     ids=["refused", "in vain"],
 )
 async def test_the_search_for_a_restarting_node_slows_down(autojump_clock, nursery, choose, most):
@@ -280,8 +280,8 @@ async def test_refusals_bring_quick_tests_for_a_minute(autojump_clock, nursery, 
     stage = await Stage(cycle("abc").__next__, "min_nodes = 3").start(nursery)
     stage.has_lost_witness = False  # the sessions of a search would replace the tests
     stage.choose, stage.attempts, stage.is_connect_in_doubt = refuse, 0, is_in_doubt
-    await trio.sleep(CONNECT_MIN_S + 2 + SEARCH_S)
-    assert 0.8 < stage.attempts / (3 * SEARCH_S / SEARCH_EVERY_S) < 1.1
+    await trio.sleep(CONNECT_MIN_S + 2 + BURST_S)
+    assert 0.8 < stage.attempts / (3 * BURST_S / BURST_EVERY_S) < 1.1
     stage.attempts = 0
     if not is_in_doubt:
         stage.choose = cycle("abc").__next__
