@@ -63,8 +63,8 @@ class FailureNotices:
         self._emit = report
         self._times_named: dict[HeartbeatId, int] = {}
         """The failed heartbeats that must still be named, oldest first, and how often each has been."""
-        self._known: dict[HeartbeatId, bool] = {}
-        """All failed heartbeats that are known, each with True if this agent's spans show a failure."""
+        self._is_error_here: dict[HeartbeatId, bool] = {}
+        """Has an entry for each known failed heartbeat: whether this agent's spans show a failure."""
         self._with_failed_root: dict[HeartbeatId, None] = {}
         """The heartbeats of other agents whose roots show a failure."""
         for name in failed:
@@ -89,7 +89,7 @@ class FailureNotices:
 
     def errors(self, names: Iterable[HeartbeatId]) -> tuple[HeartbeatId, ...]:
         """Return those of `names` for which this agent exports a span with a failure."""
-        return tuple(filter(self._known.get, names))
+        return tuple(filter(self._is_error_here.get, names))
 
     def count(self, names: Iterable[HeartbeatId]) -> None:
         """Record that the chat accepted a heartbeat that names these failed ones."""
@@ -123,14 +123,14 @@ class FailureNotices:
         `found` is the heartbeat with the notice, and `is_error` is whether the notice lists `name` in
         `errors`. If this agent already knows of a failure of `name`, nothing changes.
         """
-        if name not in self._known:
+        if self._is_new(name):
             # This agent's root span is to show the failure too. That is impossible if the heartbeat is in the
             # sample of successes: its root was exported at once, and cannot be changed.
             fails_root = is_error and not is_sampled(trace_id(name), self._successes)
-            self._add(name, fails_root)
-            # The third argument, `reported_wall`, is set only if the root shows the failure. The root then
-            # lasts until that time, so that it includes the other agent's spans.
-            self._emit(FailedElsewhere(name, found.at, found.due_wall if fails_root else None))
+            self._add(name, is_error=fails_root)
+            # A root that shows the failure lasts until `reported_wall`, to include the other agent's spans.
+            reported_wall = found.due_wall if fails_root else None
+            self._emit(FailedElsewhere(name, found.at, reported_wall))
 
     def _observe_remote(self, name: HeartbeatId, found: Discovered, is_error: bool) -> None:
         """Take the notice that a heartbeat of another agent has failed, and let this agent export its part.
@@ -144,11 +144,11 @@ class FailureNotices:
         has_failed_root = is_error and self._are_of_same_run(name, found.heartbeat)
         if has_failed_root and name not in self._with_failed_root:
             put_bounded(self._with_failed_root, name, None, KNOWN_MAX)
-            self._emit(FailedElsewhere(name, found.at, found.due_wall))
-        elif name not in self._known:
+            self._emit(FailedElsewhere(name, found.at, reported_wall=found.due_wall))
+        elif self._is_new(name):
             self._emit(FailedElsewhere(name, found.at))
-        if name not in self._known:
-            put_bounded(self._known, name, False, KNOWN_MAX)
+        if self._is_new(name):
+            put_bounded(self._is_error_here, name, False, KNOWN_MAX)
 
     def _are_of_same_run(self, first: HeartbeatId, second: HeartbeatId) -> bool:
         """Return True if the same run of the same agent has sent both heartbeats."""
@@ -156,9 +156,12 @@ class FailureNotices:
         is_same_epoch = first.partition(".")[0] == second.partition(".")[0]
         return is_same_epoch and self._regions.get(sender_of(first)) == self._regions.get(sender_of(second))
 
+    def _is_new(self, name: HeartbeatId) -> bool:
+        return name not in self._is_error_here
+
     def _add(self, name: HeartbeatId, is_error: bool) -> None:
-        is_new = name not in self._known
-        has_become_error = is_error and not self._known.get(name)
-        if is_new or has_become_error:
-            put_bounded(self._known, name, is_error, KNOWN_MAX)
+        """Queue a notice about a failed heartbeat, unless it would add nothing to an earlier one."""
+        has_become_error = is_error and not self._is_error_here.get(name)
+        if self._is_new(name) or has_become_error:
+            put_bounded(self._is_error_here, name, is_error, KNOWN_MAX)
             put_bounded(self._times_named, name, 0, NAMED_MAX)  # the oldest one was named most often

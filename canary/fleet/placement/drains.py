@@ -29,6 +29,7 @@ With the key `leave_after`, there are no such states. Only the time since a node
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
@@ -39,20 +40,26 @@ LAST_SEARCH_S = 60.0
 
 
 @dataclass(slots=True)
-class _Reach:
-    """The latest session on a node, and what has followed it. Sessions are numbered from 1.
+class _Misses:
+    """The series of misses that follows the latest session on a node. Sessions are numbered from 1.
 
     A name that ends in `_in` holds the number of the session with which something happened.
     """
 
-    at: float
-    number: int
+    reached_at: float
+    reached_in: int
+    """The time and the number of that latest session."""
     counted_from: int
     """The sessions after this one count as having missed the node."""
     suspected_in: int | None = None
-    """The number of the session at which the node became suspected."""
     bypassed_in: int | None = None
-    """The same for bypassed. Each is None until then."""
+    """Each is None until the node gets into that state."""
+
+
+class _Findings(NamedTuple):
+    drained: list[str]
+    doubted: list[str]
+    """The nodes that are in doubt. It may include drained ones."""
 
 
 class Drains:
@@ -66,7 +73,7 @@ class Drains:
         """When each drained node was found. It is removed when a session reaches it again."""
         self.is_in_doubt = False
         """True while further sessions must show whether the node of a canary is drained."""
-        self._reached: dict[str, _Reach] = {}
+        self._reached: dict[str, _Misses] = {}
         """For each node that is not drained. The latest is last."""
         self._sessions = 0
         self._moved_in = 0
@@ -79,8 +86,8 @@ class Drains:
 
     def note_failed_attempt(self) -> None:
         self.is_in_doubt = False
-        for node, reach in self._reached.items():
-            self._reached[node] = _Reach(reach.at, reach.number, counted_from=self._sessions)
+        for node, misses in self._reached.items():
+            self._reached[node] = _Misses(misses.reached_at, misses.reached_in, counted_from=self._sessions)
 
     def note_session(self, node: str, at: float, has_moved: bool, occupied: Collection[str]) -> list[str]:
         """Count a new session, and return the nodes that it shows to be drained.
@@ -94,7 +101,7 @@ class Drains:
         # A node that was drained and returns counts as the newest too.
         if self._reached.pop(node, None) is None:
             self._joined_in = self._sessions
-        put_bounded(self._reached, node, _Reach(at, self._sessions, counted_from=self._sessions), NODES_MAX)
+        put_bounded(self._reached, node, _Misses(at, self._sessions, counted_from=self._sessions), NODES_MAX)
         if self._leave_after_s:
             drained, doubted = self._judge_by_time(at)
         else:
@@ -106,27 +113,25 @@ class Drains:
         self.is_in_doubt = any(name in occupied for name in undecided)
         return drained
 
-    def _avoided(self) -> dict[str, _Reach]:
+    def _avoided(self) -> dict[str, _Misses]:
         """Return the nodes that may be drained, the latest last.
 
         Those are the nodes since whose last session some account has changed its node. Without such a move,
         the balancer may pin accounts to nodes. A node then gets no session just because its own accounts
         open none.
         """
-        return {node: reach for node, reach in self._reached.items() if reach.number < self._moved_in}
+        return {node: misses for node, misses in self._reached.items() if misses.reached_in < self._moved_in}
 
-    def _judge_by_time(self, now: float) -> tuple[list[str], list[str]]:
-        """Return the drained nodes, and those in doubt."""
-        due_at = {node: reach.at + self._leave_after_s for node, reach in self._avoided().items()}
+    def _judge_by_time(self, now: float) -> _Findings:
+        due_at = {node: misses.reached_at + self._leave_after_s for node, misses in self._avoided().items()}
         search_s = min(self._leave_after_s / 2, LAST_SEARCH_S)
         drained = [node for node, at in due_at.items() if now >= at]
         doubted = [node for node, at in due_at.items() if now >= at - search_s]
-        return drained, doubted
+        return _Findings(drained, doubted)
 
-    def _judge_by_chance(self, now: float, occupied: Collection[str]) -> tuple[list[str], list[str]]:
-        """Return the drained nodes, and those in doubt."""
+    def _judge_by_chance(self, now: float, occupied: Collection[str]) -> _Findings:
         avoided = self._avoided()
-        counted_from = {node: reach.counted_from for node, reach in avoided.items()}
+        counted_from = {node: misses.counted_from for node, misses in avoided.items()}
         for node in self._missed(counted_from, DRAIN_SUSPICION):
             self._suspect(avoided[node], occupied)
         bypassed_in = self._bypassed_in(avoided, occupied)
@@ -140,36 +145,36 @@ class Drains:
         awaiting_bypass = [node for node in ruled_out if node not in bypassed_in]
         needs_no_misses = {*awaiting_bypass, *proven}
         doubted = [node for node in self._missed(counted_from, DRAIN_DOUBT) if node not in needs_no_misses]
-        return drained, doubted
+        return _Findings(drained, doubted)
 
-    def _bypassed_in(self, avoided: Mapping[str, _Reach], occupied: Collection[str]) -> dict[str, int]:
+    def _bypassed_in(self, avoided: Mapping[str, _Misses], occupied: Collection[str]) -> dict[str, int]:
         """Return the nodes that count as bypassed now, each with the session that completed the bypass."""
-        if not self._reach_enough_nodes(self._joined_in, occupied):
+        if not self._have_reached_enough(self._joined_in, occupied):
             # The newest node may still be filling. A canary that left an old node could not return to it.
             return {}
-        return {node: reach.bypassed_in for node, reach in avoided.items() if reach.bypassed_in}
+        return {node: misses.bypassed_in for node, misses in avoided.items() if misses.bypassed_in}
 
-    def _earliest_drain_at(self, avoided: _Reach, occupied: Collection[str]) -> float:
+    def _earliest_drain_at(self, avoided: _Misses, occupied: Collection[str]) -> float:
         """Return when a node's last session is old enough for state 4.
 
         The time grows with the number of nodes: this one, and the occupied ones that have had sessions since.
         """
-        reached_since = self._reached_from(avoided.number + 1)
+        reached_since = self._reached_from(avoided.reached_in + 1)
         other_nodes = len(reached_since.intersection(occupied))
-        return avoided.at + avoided_min_s(self._renew_s, 1 + other_nodes)
+        return avoided.reached_at + avoided_min_s(self._renew_s, 1 + other_nodes)
 
     def _reached_from(self, first: int) -> set[str]:
         """Return the nodes of the sessions from number `first` on."""
-        return {node for node, reach in self._reached.items() if reach.number >= first}
+        return {node for node, misses in self._reached.items() if misses.reached_in >= first}
 
-    def _suspect(self, suspected: _Reach, occupied: Collection[str]) -> None:
+    def _suspect(self, suspected: _Misses, occupied: Collection[str]) -> None:
         """Record that a node is suspected, and whether it is bypassed now."""
         if suspected.suspected_in is None:
             suspected.suspected_in = self._sessions
-        if suspected.bypassed_in is None and self._reach_enough_nodes(suspected.suspected_in, occupied):
+        if suspected.bypassed_in is None and self._have_reached_enough(suspected.suspected_in, occupied):
             suspected.bypassed_in = self._sessions
 
-    def _reach_enough_nodes(self, first: int, occupied: Collection[str]) -> bool:
+    def _have_reached_enough(self, first: int, occupied: Collection[str]) -> bool:
         """Return whether the sessions from number `first` on have reached enough nodes to leave the rest.
 
         That takes one for each occupied node that they have missed, up to `min_nodes`, and always two. For

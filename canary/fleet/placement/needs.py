@@ -19,6 +19,7 @@ One canary of each shard and region keeps a *long* session for hours, to test ol
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from math import inf
+from typing import NamedTuple
 
 import trio
 
@@ -44,8 +45,13 @@ from canary.plan import Plan
 DOUBT_PERIODS = 3
 """After a single failure, its sessions are kept for so many periods beyond the deadline."""
 
-_Failures = dict[CanaryName, tuple[str, float]]
-"""For each canary, its shard and when it last failed."""
+
+class _LastFailure(NamedTuple):
+    shard: str
+    at: float
+
+
+_Failures = dict[CanaryName, _LastFailure]
 
 
 class Needs:
@@ -123,12 +129,14 @@ class Needs:
 
     def _has_just_failed(self, canary: CanaryName, failures: _Failures) -> bool:
         """Return True if it has failed within the last periods, or since its shard became suspect."""
-        shard, failed_at = failures.get(canary, ("", -inf))
-        timing = self._timing.of(shard)
+        failure = failures.get(canary)
+        if failure is None:
+            return False
+        timing = self._timing.of(failure.shard)
         # While the shard is suspect, a failure since the onset stays recent however old it is. So its
         # session is still open when the page comes, and can become a witness.
         recent_at = trio.current_time() - timing.deadline_s - DOUBT_PERIODS * timing.period_s
-        return failed_at >= min(recent_at, self._suspect_since.get(shard, inf))
+        return failure.at >= min(recent_at, self._suspect_since.get(failure.shard, inf))
 
     def _is_long_lived(self, canary: CanaryName) -> bool:
         group = self._long_session_groups.get(canary)
@@ -154,7 +162,7 @@ class Needs:
             return  # a trail has this failure, so the judge decides which of the two sessions is kept
         is_refused_by_node = isinstance(failure, Trial) and failure.code == REFUSED_BY_CHAT
         for canary in ends:
-            self._failures[canary] = failure.labels.shard, failure.at
+            self._failures[canary] = _LastFailure(failure.labels.shard, failure.at)
             # LIVE and ARRIVAL are the aspects of delivery: a heartbeat was missing, late or faulty.
             if is_refused_by_node or ASPECTS[kind] in (Aspect.LIVE, Aspect.ARRIVAL):
                 self._node_failures[canary] = self._failures[canary]
