@@ -695,6 +695,7 @@ async def _keep_renewing(clients: Sequence[Client], nursery: trio.Nursery) -> No
 
 async def wait_first_attempts(clients: Sequence[Client], within_s: float) -> None:
     """Wait until each of these canaries has a session or has failed to open one, or `within_s` has passed."""
+    # An event would take memory in every client, for this rare wait.
     with trio.move_on_after(within_s):
-        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - an event would take memory in every client, for this rare wait
+        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - no event
             await trio.sleep(0.1)

@@ -209,7 +209,8 @@ class ControlTargets:
                 stream = await dial(*address_of(target))
                 answered.add(target)
                 await trio.aclose_forcefully(stream)
-            except Exception:  # noqa: BLE001 - also a name that cannot be encoded, or no thread for the lookup
+            except Exception:  # noqa: BLE001 - not only OSError
+                # Also a name that cannot be encoded, or no thread for the lookup.
                 return
 
         with trio.move_on_after(CONTROL_TIMEOUT_S), without_previous_answers():

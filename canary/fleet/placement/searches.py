@@ -17,7 +17,7 @@ Example: the nodes are `a`, `b` and `c`, and the canaries are on `a`, `a` and `b
 A canary on `a` opens a candidate, which is declined if it lands on `a` or `b`, and accepted on `c`.
 
 Some balancers *pin* each account to one node. Reconnecting then moves no canary, and only another account
-can reach a vacant node; see `_try_other_accounts`.
+can reach a vacant node; see `_propose_other_accounts`.
 """
 
 from collections import Counter, deque
@@ -62,21 +62,21 @@ class Searches:
         occupancy = self._occupancy
         occupied = occupancy.occupied()
         movable, sharing = self._movers(occupied)
-        yield from self._recall_canary()
+        yield from self._propose_recalled()
         # If the vacant nodes are missed again and again, an outsider may be in the way. So with 12 quick
         # tries, the 12th, 24th, ... candidate for SPREAD is that of such an outsider, if there is one.
         if self._pace.is_last_of_series(Goal.SPREAD):
-            yield from self._clear_vacant_nodes()
+            yield from self._propose_outsiders()
         if occupancy.pinning.is_pinned:
-            yield from self._try_other_accounts(sharing, now)
+            yield from self._propose_other_accounts(sharing, now)
         else:
-            yield from self._leave_shared_node(sharing, now)
-            yield from self._add_canary(sharing, now)
-        yield from self._retry_renewal(movable)
+            yield from self._propose_sharing_member(sharing, now)
+            yield from self._propose_addition(sharing, now)
+        yield from self._propose_renewal(movable)
         if movable and not sharing:  # a member that shares its node can move without leaving it vacant
-            yield from self._take_turn(movable[0], now)
+            yield from self._propose_turn(movable[0], now)
         if occupied and (self._pace.keeps_exploring or not occupancy.census.is_decided):
-            yield from self._explore(now)
+            yield from self._propose_exploring(now)
 
     def for_test(self, now: float) -> Iterator[Candidate]:
         """Yield the candidates that can serve as a regular test of connecting."""
@@ -102,7 +102,7 @@ class Searches:
     def _next_idle(self) -> ReserveClient | None:
         return self._reserve.next_idle() if self._reserve else None
 
-    def _recall_canary(self) -> Iterator[Candidate]:
+    def _propose_recalled(self) -> Iterator[Candidate]:
         """Yield a canary of the reserve that was serving when the agent restarted during a failure.
 
         The failure may have shown on this canary, and only such routes can prove its end. So it returns even
@@ -112,7 +112,7 @@ class Searches:
         if idle is not None and idle.reserve.is_recalled(idle):
             yield Candidate(Goal.SPREAD, idle, _wants_any_node)
 
-    def _clear_vacant_nodes(self) -> Iterator[Candidate]:
+    def _propose_outsiders(self) -> Iterator[Candidate]:
         """Yield the outsiders on vacant nodes, so that they leave.
 
         With least connections, the session of an outsider may keep the members away from its node. A vacant
@@ -123,7 +123,7 @@ class Searches:
             if client.node in vacant:
                 yield Candidate(Goal.SPREAD, client, lambda node: node not in vacant)
 
-    def _leave_shared_node(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+    def _propose_sharing_member(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield a canary that shares its node, for a vacant node."""
         occupancy = self._occupancy
         members = occupancy.members
@@ -139,7 +139,7 @@ class Searches:
         elif sharing and self._lacks_node(now):
             yield Candidate(Goal.SPREAD, self._rotated(sharing)[0], self._is_unoccupied)
 
-    def _add_canary(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+    def _propose_addition(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield a canary of the reserve for a vacant node that no member can take."""
         occupancy = self._occupancy
         members = occupancy.members
@@ -156,7 +156,7 @@ class Searches:
         if needs_canary and are_all_placed and self._met.has_repeated_name:
             yield Candidate(Goal.SPREAD, idle, self._is_unoccupied)
 
-    def _try_other_accounts(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
+    def _propose_other_accounts(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield the idle canaries whose pinned account is untried, or is known to lead to a vacant node."""
         occupancy = self._occupancy
         nodes = occupancy.reachable()
@@ -178,14 +178,14 @@ class Searches:
             if may_have_moved:
                 yield Candidate(Goal.SPREAD, self._rotated(may_have_moved)[0], self._is_unoccupied)
 
-    def _retry_renewal(self, movable: Sequence[Client]) -> Iterator[Candidate]:
+    def _propose_renewal(self, movable: Sequence[Client]) -> Iterator[Candidate]:
         """Yield the first canary whose regular renewal was declined."""
         for client in movable:
             if client in self._pace.renewal_tries_left:
                 yield Candidate(Goal.RENEW, client, partial(self._occupancy.may_renew_on, client))
                 return
 
-    def _take_turn(self, client: Client, now: float) -> Iterator[Candidate]:
+    def _propose_turn(self, client: Client, now: float) -> Iterator[Candidate]:
         """Yield this canary, if it is time for its turn to another node."""
         occupancy = self._occupancy
         # `every_s` spaces the moves of all members, and `has_stayed` those of this one.
@@ -193,7 +193,7 @@ class Searches:
         if is_time and self.takes_turns() and occupancy.has_stayed(client):
             yield Candidate(Goal.TURN, client, partial(self._may_turn_to, client))
 
-    def _explore(self, now: float) -> Iterator[Candidate]:
+    def _propose_exploring(self, now: float) -> Iterator[Candidate]:
         """Yield candidates whose purpose is to show on which node a new session lands.
 
         They are declined, with two exceptions. An outsider leaves a node that may be drained. A canary of the
@@ -206,19 +206,22 @@ class Searches:
             if not client.canary.member and suspects(client.node):
                 yield Candidate(Goal.EXPLORE, client, lambda node: not suspects(node))
         for client in self._rotated([*occupancy.members, *self._idle_accounts()]):
-            if (
-                client.must_use_newest_session
-                and not self._met.may_be_more
-                and not occupancy.has_stayed(client)
-            ):
-                # The chat serves only a user's newest session, so this candidate could not be declined. The
-                # canary would leave a node that it has not tested yet, and no unknown node is likely.
+            if self._would_leave_too_soon(client):
                 continue
             is_due_for_renewal = client.canary.is_reserve and client.opened_at <= now - self._turns.renew_s
             if is_due_for_renewal:
                 yield Candidate(Goal.EXPLORE, client, partial(eq, client.node))  # it stays on its node
             else:
                 yield Candidate(Goal.EXPLORE, client, _wants_no_node)
+
+    def _would_leave_too_soon(self, client: Client) -> bool:
+        """Return True if a candidate that cannot be declined would take a canary off a still untested node.
+
+        That is accepted while an unknown node is likely.
+        """
+        if not client.must_use_newest_session or self._met.may_be_more:
+            return False
+        return not self._occupancy.has_stayed(client)
 
     def _idle_accounts(self) -> list[Client]:
         """Return the idle canaries whose account has been tried, if accounts have ever seemed pinned."""
