@@ -54,7 +54,7 @@ from canary.fleet.attempts import Attempt, Attempts
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.in_flight import InFlight
 from canary.fleet.phase_out import OVERLAP_S, OpenSession, OverlapEnd, PhaseOut
-from canary.fleet.receiver import Receiver, ReportReceipt, queue_for
+from canary.fleet.receiver import HeartbeatReceiver, ReportReceipt, queue_for
 from canary.fleet.remote import RemoteReader, SendHistory
 from canary.fleet.renewal_times import RenewalTimes
 from canary.fleet.replaced import ReplacedSessions
@@ -184,7 +184,7 @@ class Client:
             self._renewal.stay_prepared()
 
         self._replaced = ReplacedSessions(self._in_flight.deadline_s)
-        self._receiver = Receiver(self, self._in_flight, self._renewal, self._replaced, reader)
+        self._receiver = HeartbeatReceiver(self, self._in_flight, self._renewal, self._replaced, reader)
 
     async def _tell(self, fact: Fact) -> None:
         await self._tell_judge(fact)
@@ -697,5 +697,5 @@ async def wait_first_attempts(clients: Sequence[Client], within_s: float) -> Non
     """Wait until each of these canaries has a session or has failed to open one, or `within_s` has passed."""
     # An event would take memory in every client, for this rare wait.
     with trio.move_on_after(within_s):
-        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - no event
+        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - see above
             await trio.sleep(0.1)

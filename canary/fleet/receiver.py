@@ -24,14 +24,14 @@ ReportReceipt = Callable[[Received | Discovered], None]
 """Passes the facts about a receipt to the judge at once."""
 
 
-class _Client(Protocol):
-    """What a `Receiver` reads of its `Client`."""
+class _ReceivingClient(Protocol):
+    """What a `HeartbeatReceiver` reads of its `Client`."""
 
     canary: Canary
     is_connecting: bool
 
 
-class Receiver:
+class HeartbeatReceiver:
     """The receiving side of a `Client`. `reader` is needed if it receives what other agents send."""
 
     __slots__ = (
@@ -49,7 +49,7 @@ class Receiver:
 
     def __init__(
         self,
-        client: _Client,
+        client: _ReceivingClient,
         in_flight: InFlight,
         renewal: RenewalTimes,
         replaced: ReplacedSessions,
