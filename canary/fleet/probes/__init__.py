@@ -21,7 +21,9 @@ Begin with `steps/`, which shows what a probe does, and then `runner.py`. The te
     steps/            the steps of each function, and what they need of a driver
     batch.py          the probes of a round that share a step, and the clean-up after them
     probe.py          one probe: turns its calls and waits into facts
+    step_report.py    makes and times one step of a probe, and reports it
     signal_wait.py    the wait of one receiver for its signal
+    signal_source.py  whether the connection for a signal has worked all the time
     accounts.py       tests whether a user whose step has failed fails as an account
     chat.py           calls the driver, and decides which errors count against the chat
     users.py          the sessions of the users

@@ -11,14 +11,11 @@ for "not tested". There are two kinds of controls, and one user of each kind mus
 
 * *Counterparts* have the same task, usually at the other entries. They show that the chat works.
 * *Neighbours* are the senders at the user's own entry. They show that its node accepts messages.
-
-A user's `trouble` is the reason why it has no session. It is empty while the user has one.
 """
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
-from math import inf
 
 import trio
 from msgspec.structs import replace
@@ -130,7 +127,7 @@ class AccountTests:
             return False
         if neighbours and not await self._any_passes(neighbours):
             return False
-        cannot_connect = failure.can_send is False and receives_nothing and bool(user.trouble)
+        cannot_connect = failure.can_send is False and receives_nothing and not user.has_session
         if cannot_connect and counterparts:
             # Its node may refuse all new sessions, while the canaries there keep their old ones.
             return await _is_refused_alone(user, counterparts)
@@ -192,11 +189,11 @@ class AccountTests:
     async def _receives(self, user: ProbeUser) -> bool:
         """Return whether the user gets a message from the first other user that can send one."""
         for sender in self._senders_to(user):
-            if sender is user or sender.trouble:
+            if sender is user or not sender.has_session:
                 continue
             # While the user is marked as waiting, a probe that fails does not replace its silent session.
-            # That would void the test. With -inf, a failure of this wait does not replace it either.
-            with suppress(DriverError), user.awaiting(-inf):
+            # That would void the test.
+            with suppress(DriverError), user.awaiting():
                 return await self._post(sender, user)
         raise NotJudged("no other user can send")
 
@@ -240,7 +237,7 @@ class AccountTests:
                 await self._chat.wait_turn(sender.canary, deletion)
                 await self._chat.perform(sender.canary, deletion)
         if receiver is not None and not has_arrived:
-            receiver.sign_of_life(since)  # raises NotJudged if its session has not worked all the time
+            receiver.require_session(since)
         return has_arrived
 
 
@@ -254,10 +251,10 @@ async def _is_refused_alone(user: ProbeUser, counterparts: Sequence[ProbeUser]) 
     The users swap addresses: `user` must be refused at another entry too, and a counterpart must be admitted
     at the entry of `user`.
     """
-    if await user.can_connect_like(counterparts[0]):
+    if await user.can_connect_at_entry_of(counterparts[0]):
         return False
     for counterpart in counterparts:
-        if await counterpart.can_connect_like(user):
+        if await counterpart.can_connect_at_entry_of(user):
             return True
     return False
 

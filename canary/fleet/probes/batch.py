@@ -20,8 +20,10 @@ from canary.drivers import DriverError
 from canary.drivers.probes import Action, Delete, DeleteFile, FunctionOff, Performed, Post
 from canary.events import UNKNOWN, HeartbeatId, trace_id
 from canary.fleet.probes.chat import NotJudged, ProbedChat
-from canary.fleet.probes.probe import Probe, perform
-from canary.fleet.probes.users import ListenerSource, ProbeUser
+from canary.fleet.probes.probe import Probe
+from canary.fleet.probes.signal_source import ListenerSource
+from canary.fleet.probes.step_report import perform
+from canary.fleet.probes.users import ProbeUser
 from canary.functions import Role
 from canary.probe_plan import Team
 
@@ -68,7 +70,7 @@ class TeamEntry:
 
         Otherwise one node could appear under two names: that of the chat, and that of the configuration.
         """
-        connected = [user for user in self.users.values() if not user.trouble]  # `trouble`: no session
+        connected = [user for user in self.users.values() if user.has_session]
         if connected:
             for user in self.users.values():
                 user.adopt_node(connected[0])
@@ -113,7 +115,7 @@ class ProbeBatch:
     async def call(self, user: ProbeUser, action: Action) -> Performed:
         """Make a call that is a step of all the probes. It comes before their main calls and deadlines."""
         await self.entry.chat.wait_turn(user.canary, action)
-        return await perform(self.entry.chat, user, action, self.probes, self.probes[0].until)
+        return await perform(self.entry.chat, user, action, self.probes, self.probes[0].step_deadline_at)
 
     async def wait_for_others(self, probe: Probe) -> None:
         """Wait until no other probe of the batch needs the result of the shared step."""
@@ -121,7 +123,7 @@ class ProbeBatch:
             if sibling is not probe:
                 await sibling.released.wait()
 
-    def undo(self, user: ProbeUser, action: Action) -> None:
+    def undo_later(self, user: ProbeUser, action: Action) -> None:
         """Add an action to the clean-up, which runs the last one first."""
         self._undo.append((user, action))
 
@@ -138,7 +140,7 @@ class ProbeBatch:
         else:
             self._undo.append((user, deletion))
 
-    def forget(self, is_done: Callable[[Action], bool]) -> None:
+    def drop_from_clean_up(self, is_done: Callable[[Action], bool]) -> None:
         """Remove actions from the clean-up, because a probe has made them."""
         self._undo = [(user, action) for user, action in self._undo if not is_done(action)]
 
@@ -153,7 +155,7 @@ class ProbeBatch:
             self._undo.pop()
             if not is_done and isinstance(action, DeleteFile):
                 # The sweep finds a file through its message, so that must stay.
-                self.forget(lambda later: isinstance(later, Delete))
+                self.drop_from_clean_up(lambda later: isinstance(later, Delete))
 
     async def _perform_undo(self, user: ProbeUser, action: Action) -> bool:
         """Return False if the action has failed, and may succeed later."""

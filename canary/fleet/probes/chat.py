@@ -101,13 +101,13 @@ class ProbedChat:
 
     def __init__(self, driver: ProbeDriver, admit: ReportOwnFault, bugs: BugReporter) -> None:
         self.driver = driver
-        self._admit = admit
+        self._report_own_fault = admit
         self._bugs = bugs
         self._holds: dict[_Caller, _Hold] = {}
         self._worked: set[type[Action]] = set()
         """The types of action that have succeeded in this run."""
         self._called_at: defaultdict[_Caller, deque[float]] = defaultdict(deque)
-        """The times of the calls in the minute before each caller's last one."""
+        """The times of each caller's recent calls."""
 
     @cached_property
     def _rated(self) -> RatedProbes | None:
@@ -141,15 +141,18 @@ class ProbedChat:
 
     def calls_in_minute(self, user: Canary, kind: type[Action]) -> int:
         """Return how many actions of this type the user has made in the last minute."""
-        called_at = self._called_at[user.name, kind]
+        return len(self._prune_calls((user.name, kind)))
+
+    def _prune_calls(self, caller: _Caller) -> deque[float]:
+        """Drop the times of a caller's calls that are older than a minute, and return the others."""
+        called_at = self._called_at[caller]
         while called_at and called_at[0] < trio.current_time() - MINUTE_S:
             called_at.popleft()
-        return len(called_at)
+        return called_at
 
     async def perform(self, user: Canary, action: Action) -> Performed:
         caller = user.name, type(action)
-        self.calls_in_minute(user, type(action))  # drops the older times
-        self._called_at[caller].append(trio.current_time())
+        self._prune_calls(caller).append(trio.current_time())
         async with self.calling(f"a probe of {user.name}"):
             try:
                 performed = await self.driver.perform(user, action)
@@ -210,9 +213,9 @@ class ProbedChat:
 
     async def _is_excused(self, failure: DriverError) -> bool:
         if isinstance(failure, OwnFault):
-            # While sessions work, `_admit` does not blame the agent for a failure of the forward proxy.
+            # While sessions work, the agent is not blamed for a failure of the forward proxy.
             # But such a failure says nothing about the chat either.
-            return await self._admit(failure) or failure.part is Part.PROXY
+            return await self._report_own_fault(failure) or failure.part is Part.PROXY
         return isinstance(failure, SenderRefused | LoginExpired | NodeLeft | DriverBug)
 
 

@@ -14,8 +14,8 @@ probe, and a late one must not answer a later probe. So if an old and a new prob
 The second row covers a chat that delays all signals by the same time. If that is about a period, the old
 probe's signal comes just after each new call, and looks prompt every time.
 
-The session passes each signal to `take`. A probe calls `find`, `claim` and `wait` in a loop, and `wait_on`
-when its deadline has passed. A signal's `notice` is its type, such as "edited".
+The session passes each signal to `take`. A probe calls `find`, `claim` and `wait` in a loop, and
+`add_late_wait` when its deadline has passed. A signal's `notice` is its type, such as "edited".
 """
 
 from collections import deque
@@ -53,11 +53,9 @@ class LateWait:
     missed_at: float
     matches: Matches
     on_arrival: Callable[[Signal], None]
-    has_rival: Callable[[], bool]
-    """Returns True while a later probe of the same function makes its call.
-
-    That probe does not wait yet, but a signal can overtake the answer to its call. So a signal that arrives
-    now must be stored for `claim`, and not passed to this probe at once."""
+    is_later_probe_calling: Callable[[], bool]
+    """While this returns True, a signal is stored for `claim`, and not passed to this probe at once. It may
+    be that of a later probe of the same function, and have overtaken the answer to its call."""
 
 
 class Ownership(Enum):
@@ -92,7 +90,7 @@ class Inbox:
         self.last_at = signal.at
         waiting = [arrived for arrived, matches in self._waiting.items() if matches(signal)]
         late_wait = self._late_wait_for(signal)
-        if late_wait is not None and not waiting and not late_wait.has_rival():
+        if late_wait is not None and not waiting and not late_wait.is_later_probe_calling():
             self._give(signal, late_wait)
             return
         self._signals.append(signal)
@@ -127,8 +125,8 @@ class Inbox:
         self._prompt_keys.add(key)
         return Ownership.DOUBTFUL
 
-    def wait_on(self, notice: Notice, key: str, late_wait: LateWait) -> None:
-        """Register a probe that has missed its signal, so that it gets the next that fits. Return at once."""
+    def add_late_wait(self, notice: Notice, key: str, late_wait: LateWait) -> None:
+        """Register a probe that has missed its signal, so that it gets the next that matches."""
         self._late_waits.setdefault((notice, key), []).append(late_wait)
         self._prompt_keys.discard((notice, key))
 

@@ -1,8 +1,8 @@
 """Receives the push notifications and webhooks that chats send to the agent, at `[probes] listen`.
 
-A chat repeats a request that fails, and holds back all later ones. So every request gets success at once,
-also an unknown one. The drivers extract *signals* from it: the events that a probe may wait for. A webhook
-can contain the messages of real users, so nothing else of a request leaves this module, or is kept or logged.
+A chat retries a request that fails, and holds back all later ones. So every request is answered at once with
+HTTP 200, even an unknown one. The drivers extract *signals* from it: the events that a probe may wait for.
+A webhook can contain the messages of real users, so the rest of a request is neither kept nor logged.
 
 A missing request counts against the chat only if the listener could be reached. So the listener keeps sending
 test requests to its own public `url`.
@@ -81,8 +81,8 @@ class Listener:
         self._network = network
         self._report_bug = bugs.report
         self._server = HttpServer(self._answer, self._report_bug, LIMITS, part=PART)
-        self._unread_at = -inf
-        """When a bug in a driver last left a request unread."""
+        self._parsing_failed_at = -inf
+        """When a bug last interrupted the parsing of a request."""
         self._readers: dict[object, tuple[ProbeDriver, Callable[[Signal], None]]] = {}
         self._test_answer = f'{{"listener":"{secrets.token_hex(8)}"}}'.encode()
         """It is random, to distinguish this listener from that of another agent."""
@@ -93,7 +93,7 @@ class Listener:
 
         A push notification or webhook that was awaited at that time must not count as missing.
         """
-        return max(self._unread_at, self._server.interrupted_at)
+        return max(self._parsing_failed_at, self._server.interrupted_at)
 
     async def run(self) -> None:
         """Answer requests and send test requests to `url`, until cancelled. It may then be called again."""
@@ -121,10 +121,10 @@ class Listener:
 
     @contextmanager
     def reading(self, driver: ProbeDriver, take: Callable[[Signal], None]) -> Iterator[None]:
-        """Offer each request to `driver.read_hook` during the block, and call `take` with the signals in it.
+        """During the block, let `driver.read_hook` parse each request, and pass its signals to `take`.
 
-        Every driver gets every request, because two shards with the same protocol cannot be told apart. So
-        `take` also gets the signals of other shards, and those of a repeated request again.
+        Each shard registers its driver here, and requests are not routed by shard. So `take` must tolerate
+        the signals of other shards with the same protocol, and duplicates if the chat retries a request.
         """
         key = object()
         self._readers[key] = (driver, take)
@@ -139,23 +139,24 @@ class Listener:
         hook = HookRequest(request.method, request.path, request.headers, request.body, trio.current_time())
         answers = []
         for driver, take in list(self._readers.values()):
-            with isolated(PART) as reading:  # the other drivers must get the request, and the chat its answer
+            with isolated(PART) as parsing:  # after a bug, the other drivers and the answer still follow
                 answer = driver.read_hook(hook)
                 if answer is not None:
                     answers.append(answer)
                     for signal in answer.signals:
                         take(signal)
-            if reading.failed:
-                self._unread_at = hook.at
+            if parsing.failed:
+                self._parsing_failed_at = hook.at
         first_answer = answers[0] if answers else HookAnswer(())
         return HttpResponse(200, "application/json", first_answer.body)
 
     async def _test(self) -> str:
-        """Request `url` over a new connection. Return why that missed this listener, or an empty text."""
-        asker = Canary(CanaryName("listener"), "", "", self.url, sends=False)
+        """Send a test request to `url` over a new connection. Return the problem, or "" if it got here."""
+        # `Calls` takes the address from a canary, so a placeholder carries `url`.
+        caller = Canary(CanaryName("listener"), "", "", self.url, sends=False)
         calls = Calls(self._network, "HTTP")
         try:
-            response = await calls.attach(asker, calls.request(asker, "POST", TEST_PATH))
+            response = await calls.attach(caller, calls.request(caller, "POST", TEST_PATH))
             if response.content == self._test_answer:
                 return ""
             problem = f"another server answers, with HTTP {response.status_code}"

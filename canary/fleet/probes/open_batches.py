@@ -14,7 +14,7 @@ from canary.fleet.probes.batch import ProbeBatch, TeamEntry
 from canary.fleet.probes.listener import Listener
 from canary.fleet.probes.probe import Probe
 from canary.fleet.probes.rounds import give_up, run_batch
-from canary.fleet.probes.users import ListenerSource
+from canary.fleet.probes.signal_source import ListenerSource
 from canary.functions import Function, SharedStep, Trait
 
 _LockKey = tuple[TeamEntry, SharedStep | str]

@@ -140,7 +140,7 @@ async def _run_steps(probe: Probe, batch: ProbeBatch) -> None:
         _check_session(probe)
         check_target(probe, batch)
         if batch.listener is not None:  # the chat reports the result by calling the agent
-            batch.listener.sign_of_life(batch.began_at)  # raises NotJudged if the listener does not work
+            batch.listener.require_working(batch.began_at)
         async with batch.entry.chat.calling(f"the probe of {probe.function.name}"):
             await STEPS[probe.function.name].run(probe, batch)
     except NotJudged as excuse:
@@ -156,5 +156,5 @@ def _check_session(probe: Probe) -> None:
     """
     actor = probe.actor
     is_recent = trio.current_time() < actor.lost_at + probe.function.period_s
-    if actor.keeps_session and actor.trouble and is_recent:
-        raise NotJudged(f"{actor.name} has no session: {actor.trouble}", actor.excuse)
+    if actor.keeps_session and not actor.has_session and is_recent:
+        raise NotJudged(f"{actor.name} has no session: {actor.offline_reason}", actor.excuse)

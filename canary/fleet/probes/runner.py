@@ -103,7 +103,7 @@ class ShardProbes:
             with self._reading_hooks():
                 async with trio.open_nursery() as nursery:
                     self._start_tasks(nursery)
-        except Exception:
+        except Exception:  # a bug, after which `keep_running` calls this again
             give_up(self._batches.probes, INTERRUPTED)
             raise
         except BaseException:  # `trio.Cancelled`, or a group of them
@@ -149,14 +149,14 @@ class ShardProbes:
             elif self.upkeep.obstacle is not None:  # the users are not prepared
                 report_obstacle(entry, "prepare the users and channels", probes, self.upkeep.obstacle)
             else:
-                self._suspect_users_kept_out(entry)
+                self._suspect_offline_users(entry)
                 for batch in batches_of(entry, probes):
                     self._batches.start(batch, nursery, is_regular=True)
 
-    def _suspect_users_kept_out(self, entry: TeamEntry) -> None:
+    def _suspect_offline_users(self, entry: TeamEntry) -> None:
         """Test the account of each user that has had no session for longer than a restart explains."""
         for user in entry.users.values():
-            lacks_session = user.keeps_session and bool(user.trouble)
+            lacks_session = user.keeps_session and not user.has_session
             if lacks_session and user.excuse is None:
                 self._shard.reporter.suspect(user)
 
@@ -219,7 +219,7 @@ class ShardProbes:
         # The request waits and is not dropped, because the judge requests only a few quick probes.
         budget = self._shard.budget
         while budget and not budget.spend(Extra.PROBE, trio.current_time(), len(functions)):  # noqa: ASYNC110
-            await trio.sleep(BUDGET_POLL_S)  # time refills it
+            await trio.sleep(BUDGET_POLL_S)  # the budget refills with time, so there is no event to wait for
 
     # --- the probes of a round ------------------------------------------------------------------------------
 

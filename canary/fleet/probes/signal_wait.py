@@ -13,7 +13,8 @@ from canary.drivers.probes import Signal
 from canary.events import Alive
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.inbox import Inbox, Matches, Ownership
-from canary.fleet.probes.users import ProbeUser, SignalSource
+from canary.fleet.probes.signal_source import SignalSource
+from canary.fleet.probes.users import ProbeUser
 
 ALIVE_EVERY_S = 1.0
 """While a signal is missing, the judge gets a sign of life of the connection at this interval."""

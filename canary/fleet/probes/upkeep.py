@@ -91,7 +91,7 @@ class UserUpkeep:
     async def _open_probing(self) -> None:
         with trio.move_on_after(START_S):
             for user in self._connected:
-                await user.tried.wait()
+                await user.first_attempt_done.wait()
         with trio.move_on_after(START_S):
             await self._remove_leftovers()
         self.obstacle = None
@@ -109,7 +109,7 @@ class UserUpkeep:
             for probe in self._batches.running_probes():
                 busy.update((probe.actor, *probe.receivers))
             for user in self._connected:
-                is_due = not user.trouble and self._run.needs_new_session(user.canary, user.attached)
+                is_due = user.has_session and self._run.needs_new_session(user.canary, user.attached)
                 if is_due and user not in busy and budget.spend(Extra.RENEWAL, trio.current_time()):
                     user.replace_session()
 
@@ -123,8 +123,10 @@ class UserUpkeep:
         """Log the users that have had no session for half a sweep's interval, while the shard is up."""
         lost_before_at = trio.current_time() - SWEEP_EVERY_S / 2
         for user in self._connected:
-            if user.trouble and user.lost_at < lost_before_at and self._shard.is_up():
-                self._run.say(f"canary: {user.name}, a user of the probes, cannot connect: {user.trouble}")
+            if not user.has_session and user.lost_at < lost_before_at and self._shard.is_up():
+                self._run.say(
+                    f"canary: {user.name}, a user of the probes, cannot connect: {user.offline_reason}"
+                )
 
     async def _prepare(self) -> None:
         users = [user for team in self._shard.teams for user in team.all_users]

@@ -1,16 +1,14 @@
 """Keeps the sessions of the users of the probes, and passes the signals on them to their inboxes.
 
-A *signal* is an event of the chat that a probe may wait for. A missing signal counts against the chat only if
-its connection has worked all the time. A `SignalSource` decides that: the user itself for its session, and
-`ListenerSource` for push notifications and webhooks.
+A *signal* is an event of the chat that a probe may wait for. A probe that raises NotJudged counts neither as
+a success nor as a failure. All times are monotonic.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass
 from math import inf
 from random import Random
-from typing import NoReturn, Protocol
+from typing import NoReturn
 
 import trio
 from msgspec import structs
@@ -23,7 +21,6 @@ from canary.fleet.probes.chat import NotJudged, ProbedChat
 from canary.fleet.probes.idle_rotation import IdleRotation
 from canary.fleet.probes.idle_timeout import IdleTimeout
 from canary.fleet.probes.inbox import Inbox
-from canary.fleet.probes.listener import Listener
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.5, 15.0
 """The first and the longest pause between two attempts to connect. Probes are rare, so their users need
@@ -32,34 +29,11 @@ not hurry."""
 LASTED_S = 5.0
 """After a session that has lasted this long, the next attempt has the first pause again."""
 
-KEPT_OUT_S = 60.0
-"""A user that has had no session for this long may be kept out by the chat. Its account is then tested, and
-its probes are no longer put down to a restart."""
+RESTART_MAX_S = 60.0
+"""A restart explains a missing session for this long. After that, the user's account is tested."""
 
 HOOKS = (Notice.PUSH, Notice.WEBHOOK)
-"""These signals arrive at the listener in some chats, and on a session in others."""
-
-
-class SignalSource(Protocol):
-    """The connection over which a signal must arrive."""
-
-    def sign_of_life(self, since: float) -> float:
-        """Return when data last arrived. Raises NotJudged unless the connection has worked since `since`."""
-        ...
-
-
-@dataclass(frozen=True, slots=True)
-class ListenerSource:
-    """The agent's listener, which is alive while its own test requests get through."""
-
-    listener: Listener
-
-    def sign_of_life(self, since: float) -> float:
-        if self.listener.problem:
-            raise NotJudged(self.listener.problem)
-        if self.listener.interrupted_at >= since:
-            raise NotJudged("a bug in canary interrupted the agent's listener")
-        return self.listener.alive_at
+"""Some chats send these signals to the agent's HTTP server, and others on a session."""
 
 
 class ProbeUser:
@@ -79,20 +53,22 @@ class ProbeUser:
         """Its last session. Before the first, the configured node."""
         self.keeps_session = False
         """True once `keep_session` runs."""
-        self.tests_idling = False
-        """True for the receivers of the function `idle_session`."""
-        self.trouble = "it has not connected yet"
-        """Why it has no session. Empty if it has one."""
+        self.offline_reason = "it has not connected yet"
+        """Empty while it `has_session`."""
         self.lost_at = trio.current_time()
         """When its last session ended."""
-        self.tried = trio.Event()
-        """Set when the first attempt of `keep_session` has ended."""
-        # The next three attributes serve the function `idle_session`.
+        self.first_attempt_done = trio.Event()
+        """Set when `keep_session` has opened its first session, or has failed to."""
+
+        # For the function `idle_session`:
+        self.tests_idling = False
+        """True for the receivers of that function."""
         self.idle_since = inf
         """When its session opened, or when a probe of idle sessions last sent to it."""
         self.idle_rotation = IdleRotation()
         self.idle_timeout: IdleTimeout | None = None
         """None unless its sessions send no pings, so that they can meet an idle timeout."""
+
         self._channels = channels
         self._chat = chat
         self._session: ProbeSession | None = None
@@ -100,11 +76,15 @@ class ProbeUser:
         """Cancel this to make `keep_session` replace the session."""
         self._has_connected = False
         self._is_refused = False
-        """Whether the last attempt of `keep_session` has failed through the chat."""
-        self._waits = 0
+        """Whether the last attempt of `keep_session` has ended with a DriverError."""
+        self._open_waits = 0
         """The number of open `awaiting` blocks."""
-        self._is_silent = False
-        """Whether the last wait that failed saw no signal at all."""
+        self._may_be_dead = False
+        """Whether `awaiting` is to replace the session."""
+
+    @property
+    def has_session(self) -> bool:
+        return not self.offline_reason
 
     async def keep_session(self, random: Random) -> NoReturn:
         """Open a session, and a new one whenever it ends."""
@@ -115,12 +95,12 @@ class ProbeUser:
             with trio.CancelScope() as self._session_scope:
                 try:
                     async with self.session():
-                        self.tried.set()
+                        self.first_attempt_done.set()
                         await trio.sleep_forever()
                 except (DriverError, NotJudged) as error:
-                    self.trouble = str(error)
+                    self.offline_reason = str(error)
                     self._is_refused = isinstance(error, DriverError)
-            self.tried.set()
+            self.first_attempt_done.set()
             has_had_session = self.attached.at >= began_at
             if has_had_session and trio.current_time() > began_at + LASTED_S:
                 failures = 0
@@ -139,24 +119,17 @@ class ProbeUser:
             self._chat.driver.attach_probe(self.canary, self._channels, position) as session,
             trio.open_nursery() as reading,
         ):
-            now = trio.current_time()
-            self.attached = Attached(self.name, now, session.node, session.build, session.connection)
-            self._session = session
-            self._has_connected = True
-            self._is_refused = False
-            self.trouble = ""
-            self.idle_since = now
-            self._is_silent = False
+            self._note_opened(session)
             if self.idle_timeout and self.idle_timeout.keeps_quiet and isinstance(session, IdleSession):
                 session.keep_quiet()
             reading.start_soon(self._read, session)
             try:
                 yield session
             finally:
-                self._lose("the agent has closed it")
+                self._note_ended("the agent has closed it")
             reading.cancel_scope.cancel()
 
-    async def can_connect_like(self, host: "ProbeUser") -> bool:
+    async def can_connect_at_entry_of(self, host: "ProbeUser") -> bool:
         """Return True if this account can open a session at the address of `host`. It is closed at once."""
         guest = structs.replace(host.canary, name=self.name)
         try:
@@ -172,7 +145,7 @@ class ProbeUser:
         try:
             await session.pass_signals(self._take)
         except SessionEnded as error:
-            self._lose(str(error))
+            self._note_ended(str(error))
             if self.idle_timeout and not isinstance(error, LoginExpired | NodeLeft):
                 self.idle_timeout.note_end(self.idle_since, self.lost_at, str(error))
             raise NotJudged(f"the session of {self.name} ended: {error}", Excuse.RESTART) from None
@@ -181,18 +154,28 @@ class ProbeUser:
         inbox = self.hooks if signal.notice in HOOKS else self.inbox
         inbox.take(signal)
 
-    def _lose(self, reason: str) -> None:
+    def _note_opened(self, session: ProbeSession) -> None:
+        now = trio.current_time()
+        self.attached = Attached(self.name, now, session.node, session.build, session.connection)
+        self._session = session
+        self._has_connected = True
+        self._is_refused = False
+        self.offline_reason = ""
+        self.idle_since = now
+        self._may_be_dead = False
+
+    def _note_ended(self, reason: str) -> None:
         if self._session is not None:
             self._session = None
-            self.trouble = reason
+            self.offline_reason = reason
             self.lost_at = trio.current_time()
             self.inbox.wake()
 
     @property
     def excuse(self) -> Excuse | None:
         """RESTART if the user has lost its session a short time ago, and has no new one."""
-        is_recent = trio.current_time() < self.lost_at + KEPT_OUT_S
-        if self.trouble and self._has_connected and is_recent:
+        is_recent = trio.current_time() < self.lost_at + RESTART_MAX_S
+        if not self.has_session and self._has_connected and is_recent:
             return Excuse.RESTART
         return None
 
@@ -202,22 +185,28 @@ class ProbeUser:
         return self.idle_timeout is not None and bool(self.idle_timeout.finding)
 
     def connected_since(self) -> float:
-        return inf if self.trouble else self.attached.at
+        """Return when its session opened. Infinite without one."""
+        return self.attached.at if self.has_session else inf
 
     def sign_of_life(self, since: float) -> float:
+        """Implement `SignalSource`."""
+        return self.require_session(since).alive_at
+
+    def require_session(self, since: float) -> ProbeSession:
+        """Return its session. Raises NotJudged if it has none, or `keep_session` opened it after `since`."""
         if self._session is None:
-            raise NotJudged(f"{self.name} has no session: {self.trouble}", self.excuse)
+            raise NotJudged(f"{self.name} has no session: {self.offline_reason}", self.excuse)
         if self.keeps_session and self.attached.at > since:
             raise NotJudged(f"the session of {self.name} was replaced", Excuse.RESTART)
-        return self._session.alive_at
+        return self._session
 
     async def wait_for_session(self, until: float) -> None:
         """Wait until `keep_session` has a session. At the monotonic time `until`, raise its last error."""
-        while self.trouble:
+        while not self.has_session:
             if trio.current_time() >= until:
                 if self._is_refused:
-                    raise DriverError(self.trouble)
-                raise NotJudged(self.trouble)
+                    raise DriverError(self.offline_reason)
+                raise NotJudged(self.offline_reason)
             await trio.sleep(0.1)
 
     def replace_session(self) -> None:
@@ -229,10 +218,10 @@ class ProbeUser:
         Behind a load balancer, the address does not show the node. A user that has or keeps a session gets
         both from that session.
         """
-        if self.canary.is_balanced or self.keeps_session or not self.trouble:
+        if self.canary.is_balanced or self.keeps_session or self.has_session:
             return
         session = neighbour.attached
-        # `Probe.introduce` reports each new `Attached` to the judge, so an unchanged one is kept.
+        # `Probe.report_session` reports each new `Attached` to the judge, so an unchanged one is kept.
         if (self.attached.node, self.attached.build) != (session.node, session.build):
             self.attached = structs.replace(self.attached, node=session.node, build=session.build)
 
@@ -241,20 +230,20 @@ class ProbeUser:
             self._session.ping()
 
     @contextmanager
-    def awaiting(self, since: float) -> Iterator[None]:
-        """Mark a wait for a signal.
+    def awaiting(self, needs_signal_since: float = -inf) -> Iterator[None]:
+        """Enclose a wait for a signal. If it fails, the session usually stays open, as a real user's does.
 
-        If the wait fails, the session usually stays open, as that of a real user does. The exception is a
-        user that `tests_idling`, and has got no signal at all since `since`. Its connection may be dead, and
-        the next idle time needs a live one. So its session is replaced when all its waits have ended.
+        The exception is a user that `tests_idling`, and has got no signal at all since `needs_signal_since`,
+        if that is given. Its connection may be dead, and the next idle time needs a live one. So its session
+        is replaced when all its waits have ended.
         """
-        self._waits += 1
+        self._open_waits += 1
         try:
             yield
         except DriverError:
-            self._is_silent = self.tests_idling and self.inbox.last_at < since
+            self._may_be_dead = self.tests_idling and self.inbox.last_at < needs_signal_since
             raise
         finally:
-            self._waits -= 1
-            if self._is_silent and not self._waits:
+            self._open_waits -= 1
+            if self._may_be_dead and not self._open_waits:
                 self.replace_session()

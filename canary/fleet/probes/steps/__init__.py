@@ -11,8 +11,7 @@ call (`probe.send`), and each receiver waits for its result (`probe.observe`, wi
     table.py        `steps_of`, which registers the steps with their actions and notices
 
 Steps raise DriverError if a call of the actor has failed, and NotJudged if they cannot go on for another
-reason. `sign_of_life` is called for that effect: it raises NotJudged if a user's session has not worked all
-the time. A user's `trouble` is the reason why it has no session, or empty.
+reason. The functions and methods named `require_*` raise NotJudged.
 
 The module `do` has the actions, and each begins with `batch.action_fields()`: its id, channel and trace
 context. The chat's answer to an action has a `key`, by which a receiver recognises the signal, and a `ref`,

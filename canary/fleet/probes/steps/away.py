@@ -8,10 +8,11 @@ import trio
 from canary.drivers import DriverError
 from canary.drivers import probes as do
 from canary.drivers.codes import CLOSED
-from canary.drivers.probes import Notice
+from canary.drivers.probes import Notice, Signal
 from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.idle_rotation import IDLE_S
-from canary.fleet.probes.probe import Missed, Probe, Seen, step
+from canary.fleet.probes.probe import Missed, Probe, Seen
+from canary.fleet.probes.step_report import step
 from canary.fleet.probes.steps.parts import (
     needed_session,
     new_post_to,
@@ -60,52 +61,66 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
     There are two receivers. `idle` gets a message in each probe, after `IDLE_S`. `long_idle` gets one only
     once it has been idle for one of several longer times, which its `idle_rotation` chooses in turn.
 
-    A user's `idle_timeout` has a *finding* if its quiet sessions keep ending after the same time, as at the
-    idle timeout of a proxy. The user then `has_timed_out`, and fails at once.
+    A user `has_timed_out` if its quiet sessions keep ending after the same time, as at the idle timeout of a
+    proxy. It then fails at once.
     """
-
-    async def see(user: ProbeUser) -> Seen:
-        try:
-            _report_idle_timeout(probe, user)
-            message = await probe.expect(user, Notice.MESSAGE, keys[user], since)
-        except Missed:
-            user.idle_rotation.note_failure()
-            user.idle_rotation.advance()
-            raise
-        finally:
-            user.idle_since = trio.current_time()
-        user.idle_rotation.advance()
-        if user.idle_timeout is not None:
-            user.idle_timeout.note_delivery()
-        return seen_with_text(message, posts[user].text)
-
-    def require_session() -> None:
-        # After a timeout, the lost session is the failure to report. It must not excuse the probe.
-        if not idle.has_timed_out:
-            idle.sign_of_life(batch.began_at)  # raises NotJudged if its session has ended since then
-
     idle, long_idle = probe.receivers
     probe.receivers = [idle]
-    require_session()
-    idle_s = BRIEF_S if batch.entry.is_brief else IDLE_S
-    with trio.move_on_at(idle.idle_since + idle_s):  # a timeout that ends its sessions ends the wait sooner
-        if idle.idle_timeout is None:
-            await trio.sleep_forever()
-        await idle.idle_timeout.wait_for_finding()
-    require_session()
+    await _let_idle(idle, batch)
+
     since = trio.current_time()
     posts = {user: new_post_to(batch, user) for user in (idle, long_idle)}
     keys: dict[ProbeUser, str] = {}
-    has_session = not long_idle.trouble
-    is_due = has_session and since >= long_idle.idle_since + long_idle.idle_rotation.idle_s
-    if is_due or long_idle.has_timed_out:
+    long_idle_until = long_idle.idle_since + long_idle.idle_rotation.idle_s
+    has_idled_enough = long_idle.has_session and since >= long_idle_until
+    if has_idled_enough or long_idle.has_timed_out:
         probe.receivers = [idle, long_idle]
-        posted = await probe.call(probe.actor, posts[long_idle])
+        posted = await probe.call(probe.actor, posts[long_idle])  # a probe has only one main call
         batch.delete_later(probe.actor, posts[long_idle], posted)
         keys[long_idle] = posted.key
     posted = await send_message(probe, batch, posts[idle])
     keys[idle] = posted.key
+
+    async def see(user: ProbeUser) -> Seen:
+        message = await _expect_after_idling(probe, user, keys[user], since)
+        return seen_with_text(message, posts[user].text)
+
     await probe.observe(see)
+
+
+async def _let_idle(user: ProbeUser, batch: ProbeBatch) -> None:
+    """Wait until the user has been idle for long enough, or `has_timed_out`."""
+    _require_session_or_timeout(user, batch)
+    idle_s = BRIEF_S if batch.entry.is_brief else IDLE_S
+    with trio.move_on_at(user.idle_since + idle_s):
+        if user.idle_timeout is None:
+            await trio.sleep_forever()
+        else:
+            await user.idle_timeout.wait_for_finding()
+    _require_session_or_timeout(user, batch)
+
+
+def _require_session_or_timeout(user: ProbeUser, batch: ProbeBatch) -> None:
+    # After a timeout, the lost session is the failure to report. It must not excuse the probe.
+    if not user.has_timed_out:
+        user.require_session(batch.began_at)
+
+
+async def _expect_after_idling(probe: Probe, user: ProbeUser, key: str, since: float) -> Signal:
+    """Wait for the message with this key, and begin the user's next idle time."""
+    try:
+        _report_idle_timeout(probe, user)
+        message = await probe.expect(user, Notice.MESSAGE, key, since)
+    except Missed:
+        user.idle_rotation.note_failure()
+        user.idle_rotation.advance()
+        raise
+    finally:
+        user.idle_since = trio.current_time()
+    user.idle_rotation.advance()
+    if user.idle_timeout is not None:
+        user.idle_timeout.note_delivery()
+    return message
 
 
 def _report_idle_timeout(probe: Probe, user: ProbeUser) -> None:

@@ -1,7 +1,6 @@
 """The steps of the functions that add a user to a channel, or remove it. That user is the *guest*.
 
-The *prober* adds and removes it. A *batch* is the probes of one round that share a step. `sign_of_life` is
-called as a check: it raises `NotJudged` if the user's session has not lasted since the given time.
+The *prober* adds and removes it. A *batch* is the probes of one round that share a step.
 """
 
 from contextlib import suppress
@@ -12,7 +11,8 @@ from canary.drivers import probes as do
 from canary.drivers.probes import Notice, Performed
 from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.chat import NotJudged
-from canary.fleet.probes.probe import Missed, Probe, Seen, step
+from canary.fleet.probes.probe import Missed, Probe, Seen
+from canary.fleet.probes.step_report import step
 from canary.fleet.probes.steps.parts import (
     PATIENCE_S,
     TARGET_S,
@@ -62,8 +62,8 @@ async def _await_at_guest(probe: Probe, batch: ProbeBatch, post: do.Post, posted
 )
 async def new_channel(probe: Probe, batch: ProbeBatch) -> None:
     channel = channel_for(batch.entry.team.stem, "new", probe.id)
-    probe.receivers[0].sign_of_life(batch.began_at)
-    batch.undo(probe.actor, do.DeleteChannel(*batch.action_fields(channel)))
+    probe.receivers[0].require_session(batch.began_at)
+    batch.undo_later(probe.actor, do.DeleteChannel(*batch.action_fields(channel)))
     await _admit_guest(batch, do.CreateChannel(*batch.action_fields(channel), (probe.receivers[0].canary,)))
     post = new_post(batch, channel)
     posted = await probe.send(post)
@@ -80,8 +80,8 @@ async def add_member(batch: ProbeBatch) -> None:
     """Add the guest of the batch's probes to the prober's own channel."""
     prober, guest = batch.probes[0].actor, batch.probes[0].receivers[0]
     channel = batch.entry.team.own_channel(prober.canary)
-    guest.sign_of_life(batch.began_at)
-    batch.undo(prober, do.RemoveMember(*batch.action_fields(channel), guest.canary))
+    guest.require_session(batch.began_at)
+    batch.undo_later(prober, do.RemoveMember(*batch.action_fields(channel), guest.canary))
     await _admit_guest(batch, do.AddMember(*batch.action_fields(channel), guest.canary))
 
 
@@ -99,11 +99,11 @@ async def member_removed(probe: Probe, batch: ProbeBatch) -> None:
     channel = batch.entry.team.own_channel(prober.canary)
     await batch.wait_for_others(probe)
     await probe.call(prober, do.RemoveMember(*batch.action_fields(channel), guest.canary))
-    batch.forget(lambda action: isinstance(action, do.RemoveMember))
+    batch.drop_from_clean_up(lambda action: isinstance(action, do.RemoveMember))
     await trio.sleep(REMOVAL_S)
-    guest.sign_of_life(batch.began_at)
+    guest.require_session(batch.began_at)
     posted = await send_message(probe, batch, new_post(batch, channel))
-    until = min(probe.sent_at + TARGET_S, probe.until - LEAK_S)
+    until = min(probe.sent_at + TARGET_S, probe.step_deadline_at - LEAK_S)
     delivered = await await_signal(prober, Notice.MESSAGE, posted.key, probe.sent_at, until)
     leak = await await_signal(guest, Notice.MESSAGE, posted.key, probe.sent_at, trio.current_time() + LEAK_S)
     if leak is not None:
@@ -116,6 +116,6 @@ async def member_removed(probe: Probe, batch: ProbeBatch) -> None:
             raise NotJudged("the message after the removal reached no member, so its absence proves nothing")
     if leak is None:
         with step("receive nothing", guest, [probe]):
-            guest.sign_of_life(batch.began_at)
-        probe.conclude(guest)  # the guest has passed, and has no receipt to report
+            guest.require_session(batch.began_at)
+        probe.stop_awaiting(guest)  # the guest has passed, and has no receipt to report
     probe.receive(prober, Seen(delivered.at))

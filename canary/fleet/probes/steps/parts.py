@@ -19,7 +19,8 @@ from canary.drivers.codes import TIMEOUT
 from canary.drivers.probes import Notice, Performed, ProbeSession, Signal
 from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.chat import NotJudged
-from canary.fleet.probes.probe import Probe, Seen, step
+from canary.fleet.probes.probe import Probe, Seen
+from canary.fleet.probes.step_report import step
 from canary.fleet.probes.users import ProbeUser
 
 TARGET_S = 5.0
@@ -94,14 +95,14 @@ async def await_signal(
         signal = user.inbox.find(since, matches)
         if signal is not None:
             return signal
-        if user.trouble or trio.current_time() >= until:
+        if not user.has_session or trio.current_time() >= until:
             return None
         await user.inbox.wait(until, matches)
 
 
 def require_target_at(batch: ProbeBatch, user: ProbeUser) -> None:
     if user in batch.without_target:
-        why = f": it has no session: {user.trouble}" if user.trouble else ""
+        why = "" if user.has_session else f": it has no session: {user.offline_reason}"
         raise NotJudged(f"the message that this probe refers to did not reach {user.name}{why}", user.excuse)
 
 
@@ -116,12 +117,12 @@ async def timed_session(
 
     With the `position` of an earlier session, the new one catches up from there.
     """
-    with trio.CancelScope(deadline=probe.until) as opening:
+    with trio.CancelScope(deadline=probe.step_deadline_at) as opening:
         async with AsyncExitStack() as stack:
             with step("connect" if position is None else "connect and catch up", user, [probe]):
                 opened = await stack.enter_async_context(user.session(position))
             opening.deadline = inf  # the deadline limits only the opening, and not the caller's block
-            probe.introduce(user)
+            probe.report_session(user)
             yield opened
     if opening.cancelled_caught:
         with step("connect", user, [probe]):  # the cancelled step above has reported nothing

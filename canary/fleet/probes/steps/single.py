@@ -73,14 +73,14 @@ async def unread_count(probe: Probe, batch: ProbeBatch) -> None:
 
 @steps_of("typing", actions=[do.StartTyping, do.StopTyping], notices=[Notice.TYPING])
 async def typing(probe: Probe, batch: ProbeBatch) -> None:
-    batch.undo(probe.actor, do.StopTyping(*batch.action_fields()))
+    batch.undo_later(probe.actor, do.StopTyping(*batch.action_fields()))
     started = await probe.send(do.StartTyping(*batch.action_fields()))
     await await_at_receivers(probe, batch, Notice.TYPING, started.key)
 
 
 @steps_of("presence", actions=[do.Appear, do.Disappear], notices=[Notice.PRESENT])
 async def presence(probe: Probe, batch: ProbeBatch) -> None:
-    batch.undo(probe.actor, do.Disappear(*batch.action_fields()))
+    batch.undo_later(probe.actor, do.Disappear(*batch.action_fields()))
     appeared = await probe.send(do.Appear(*batch.action_fields()))
     await await_at_receivers(probe, batch, Notice.PRESENT, appeared.key)
 
@@ -106,7 +106,7 @@ async def attachment(probe: Probe, batch: ProbeBatch) -> None:
 
     data = shake_128(probe.id.encode()).digest(FILE_BYTES)
     uploaded = await probe.call(probe.actor, do.Upload(*batch.action_fields(), data))
-    batch.undo(probe.actor, do.DeleteFile(*batch.action_fields(), uploaded.ref))
+    batch.undo_later(probe.actor, do.DeleteFile(*batch.action_fields(), uploaded.ref))
     posted = await send_message(probe, batch, replace(new_post(batch), file=uploaded.ref))
     await probe.observe(see)
 
@@ -137,7 +137,7 @@ async def _await_hook(probe: Probe, batch: ProbeBatch, notice: Notice, post: do.
 async def push(probe: Probe, batch: ProbeBatch) -> None:
     offline = probe.receivers[0]
     post = replace(new_post_to(batch, offline), notifies=True)
-    batch.undo(offline, do.DisablePush(*batch.action_fields(post.channel)))
+    batch.undo_later(offline, do.DisablePush(*batch.action_fields(post.channel)))
     url = batch.listener.listener.url if batch.listener else ""
     await probe.call(
         offline, do.EnablePush(*batch.action_fields(post.channel), post.id, url, probe.actor.canary)

@@ -48,7 +48,10 @@ SHARED_STEPS: dict[SharedStep, SharedSteps] = {}
 def steps_of(
     function: str, *, actions: Collection[type[Action]], notices: Collection[Notice]
 ) -> Callable[[RunSteps], RunSteps]:
-    """Return a decorator that adds steps to `STEPS`. Leave out the needs of the shared step, and the deletion of messages."""
+    """Return a decorator that adds steps to `STEPS`.
+
+    List only their own `actions` and `notices`. `needs_of` adds those of the shared step and of deleting.
+    """
 
     def register(run: RunSteps) -> RunSteps:
         STEPS[function] = FunctionSteps(run, DriverNeeds(frozenset(actions), frozenset(notices)))
@@ -70,7 +73,7 @@ def shared_steps_of(
 
 
 def needs_of(function: Function, deletes: bool) -> DriverNeeds:
-    """Return all that the probes of a function need of a driver. `deletes` is its `Capabilities.deletes_probes`."""
+    """Return all that a function's probes need of a driver. `deletes` is `Capabilities.deletes_probes`."""
     own = STEPS[function.name].needs
     actions, notices = own.actions, own.notices
     if function.shared_step is not None:

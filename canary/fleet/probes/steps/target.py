@@ -17,7 +17,8 @@ from canary.drivers.probes import Notice, Performed
 from canary.events import Alive
 from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.chat import NotJudged
-from canary.fleet.probes.probe import Missed, Probe, Seen, step
+from canary.fleet.probes.probe import Missed, Probe, Seen
+from canary.fleet.probes.step_report import step
 from canary.fleet.probes.steps.parts import (
     PATIENCE_S,
     TARGET_S,
@@ -67,18 +68,17 @@ async def send_target(batch: ProbeBatch) -> None:
         if await await_signal(user, Notice.MESSAGE, posted.key, since, until):
             del batch.entry.failures[step_name]  # it counts failures in a row
             continue
-        has_session = not user.trouble
-        if has_session:
+        if user.has_session:
             batch.probes[0].suspect(user)  # its account may be at fault
         # The probes are not judged at a user without the target. But if a user with a session keeps missing
         # it, they go on, and fail.
-        keeps_missing = has_session and batch.entry.count_failure(step_name)
+        keeps_missing = user.has_session and batch.entry.count_failure(step_name)
         if not keeps_missing:
             batch.without_target.add(user)
 
 
 def check_target(probe: Probe, batch: ProbeBatch) -> None:
-    """Raise NotJudged if the target has not reached the probe's actor, or none of its receivers."""
+    """Raise NotJudged if the target is missing at the probe's actor, or at all of its receivers."""
     require_target_at(batch, probe.actor)
     if batch.without_target.issuperset(probe.receivers):
         require_target_at(batch, probe.receivers[0])
@@ -133,7 +133,7 @@ async def delete(probe: Probe, batch: ProbeBatch) -> None:
             await await_signal(user, Notice.MESSAGE, posted.key, since, until)
     deleted = await probe.send(do.Delete(*batch.action_fields(), ref))
     # The clean-up need not delete this message again.
-    batch.forget(lambda action: isinstance(action, do.Delete) and action.target == ref)
+    batch.drop_from_clean_up(lambda action: isinstance(action, do.Delete) and action.target == ref)
     await await_at_receivers(probe, batch, Notice.DELETED, deleted.key)
 
 
@@ -150,7 +150,7 @@ async def _poll(probe: Probe, batch: ProbeBatch, user: ProbeUser, ask: Callable[
         if batch.target_id in answer.found:
             return answer
         probe.report(Alive(user.name, answer.at))  # a missing result counts only if the connection works
-        left_s = probe.until - trio.current_time() - LAST_CALL_S
+        left_s = probe.step_deadline_at - trio.current_time() - LAST_CALL_S
         if left_s < POLL_FIRST_S:
             if not batch.entry.is_brief:  # a spot check or a gate has no time for late reads
                 batch.late_reads.append(partial(_read_late, probe, batch, user, ask))
