@@ -33,8 +33,9 @@ from canary.fleet.nodes.moves import ShardMoves
 from canary.fleet.nodes.node_list import NodeList
 from canary.fleet.nodes.rollout import Rollout
 from canary.fleet.nodes.routing import RoutedDriver
+from canary.fleet.nodes.seat import Seat
 from canary.fleet.nodes.seat_failures import SeatFailures
-from canary.fleet.nodes.seats import Seat, Seating
+from canary.fleet.nodes.seats import Seating
 from canary.fleet.nodes.sessions import Occupants
 from canary.fleet.nodes.sources import node_list_of
 from canary.fleet.reserve import Reserve

@@ -81,7 +81,8 @@ class KnownNodes:
             if now > node.seen_at + KEPT_S:
                 del self._nodes[address]
             elif not node.is_listed:
-                node.was_unlisted = node.has_joined = True
+                node.was_unlisted = True
+                node.has_joined = True  # `joined` names it if it is listed again
                 node.is_down = node.has_closed  # see `_Node.is_down`
             elif node.pod != pods[address]:
                 self._displaced.append(self._nodes.pop(address))

@@ -15,8 +15,9 @@ import trio
 
 from canary.fleet.client import Client
 from canary.fleet.nodes.node_list import NodeList
+from canary.fleet.nodes.seat import SeatState
 from canary.fleet.nodes.seat_failures import SeatFailures
-from canary.fleet.nodes.seats import Seating, SeatState
+from canary.fleet.nodes.seats import Seating
 from canary.fleet.nodes.sessions import Occupants, RoutedSignals
 from canary.fleet.reserve import Reserve, ReserveClient
 
@@ -94,7 +95,7 @@ class ShardMoves:
     def _move_canary(self, client: Client, now: float) -> None:
         occupants = self._occupants_of(client)
         self._failures.store_seat(client.canary, now)
-        occupants.follow_silence(client.canary)
+        occupants.apply_silence(client.canary)
         if occupants.is_elsewhere(client.canary):
             client.move()
 
@@ -125,7 +126,7 @@ class ShardMoves:
         busy_clients = [client for client in reserve.clients if client.is_serving or client.is_connecting]
         client_at = {self._occupants_of(client).seat: client for client in busy_clients}
         busy_seats = list(client_at)
-        for surplus_seat in seating.fill(busy_seats, now):
+        for surplus_seat in seating.move_reserve(busy_seats, now):
             if reserve.may_shrink:
                 await client_at[surplus_seat].withdraw()
 
@@ -137,7 +138,7 @@ class ShardMoves:
         idle = self._next_idle(reserve)
         if idle is None or not (seating.vacant(busy_seats) or reserve.is_recalled(idle)):
             return False
-        seating.place(self._occupants_of(idle).seat, busy_seats, now)
+        seating.place_reserve(self._occupants_of(idle).seat, busy_seats, now)
         return idle.enlist()
 
     def _next_idle(self, reserve: Reserve) -> ReserveClient | None:

@@ -139,7 +139,8 @@ class NodeList(ABC):
             await self._ask_again(DIAL_S)
         if self.addresses:
             return
-        if self._empty_since < inf:
+        has_answered = self._empty_since < inf
+        if has_answered:
             raise self.error_without_nodes()
         raise self._error_without_answer(self._error)
 

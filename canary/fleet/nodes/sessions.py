@@ -28,7 +28,8 @@ from canary.events import UNKNOWN, Canary, CanaryName
 from canary.fleet.client import Client
 from canary.fleet.nodes.failures import MOVES, failures_of_node, raise_if_left
 from canary.fleet.nodes.node_list import NodeList
-from canary.fleet.nodes.seats import Seat, Seating, SeatState
+from canary.fleet.nodes.seat import Seat, SeatState
+from canary.fleet.nodes.seats import Seating
 
 
 class RoutedSession:
@@ -165,7 +166,7 @@ class Occupants:
         session = self.newest(owner)
         return session is not None and session.address != self.seat.address
 
-    def follow_silence(self, owner: Canary) -> None:
+    def apply_silence(self, owner: Canary) -> None:
         """Count the seat as failing while a canary's session is silent. End it if the seat has moved."""
         session = self.newest(owner)
         if session is None:
@@ -196,8 +197,17 @@ class Occupants:
             self.seat.state = state
 
     @contextmanager
+    def including(self, session: RoutedSession) -> Iterator[None]:
+        """Have a session in `sessions` during the block."""
+        self.sessions.append(session)
+        try:
+            yield
+        finally:
+            self.sessions.remove(session)
+
+    @contextmanager
     def keeping(self, session: RoutedSession, owner: Canary) -> Iterator[None]:
-        """Record that a canary has this session during the block."""
+        """Make a canary the owner of a session, and set the seat's state before and after the block."""
         session.owner = owner
         self.failed_nodes.pop(owner.name, None)
         self.note_state(owner, session.address, SeatState.CONNECTED)

@@ -16,7 +16,8 @@ from canary.drivers.websocket import open_websocket
 from canary.events import UNKNOWN, Canary, CanaryName
 from canary.fleet.nodes.name import NodeName
 from canary.fleet.nodes.routing import RoutedDriver
-from canary.fleet.nodes.seats import Seat, Seating
+from canary.fleet.nodes.seat import Seat
+from canary.fleet.nodes.seats import Seating
 from canary.fleet.nodes.sessions import Occupants
 from tests.drivers.https_server import HttpsServer
 from tests.support.forward_proxy import ForwardProxy

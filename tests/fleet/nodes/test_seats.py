@@ -3,7 +3,8 @@
 from collections import Counter
 from random import Random
 
-from canary.fleet.nodes.seats import Seat, Seating, SeatState
+from canary.fleet.nodes.seat import Seat, SeatState
+from canary.fleet.nodes.seats import Seating
 
 TURN_S = 180.0
 
