@@ -26,26 +26,28 @@ def start_visits(
     say: Callable[[str], None],
     memory: FleetMemory | None = None,
 ) -> EventHandlers:
-    """Start a task for the visits of each shard with `users`, and return the output that passes the judge's requests to them."""
-    visits: dict[CanaryName, Visits] = {}
+    """Start a task for the visits of each shard with `users`. Return the handlers for the judge's events."""
+    visits_by_canary: dict[CanaryName, Visits] = {}
     for shard in plan.spare_users:
         shard_clients = [client for client in clients if client.canary.shard == shard]
-        # Those in the shard's own region come first.
+        # The senders in the shard's own region come first.
         shard_clients.sort(key=lambda client: not plan.is_at_home(client.canary))
         accepted = memory.users.setdefault(shard, set()) if memory else None
         shard_visits = Visits(plan, shard_clients, tell, bugs, say, accepted)
-        visits |= {client.canary.name: shard_visits for client in shard_clients}
+        visits_by_canary |= {client.canary.name: shard_visits for client in shard_clients}
         nursery.start_soon(shard_visits.run)
-    by_name = {client.canary.name: client for client in clients if client.canary.name in visits}
+    clients_by_name = {
+        client.canary.name: client for client in clients if client.canary.name in visits_by_canary
+    }
 
     def note_session(session: Attached) -> None:
-        if session.canary in visits:
-            visits[session.canary].is_prepared.set()
+        if session.canary in visits_by_canary:
+            visits_by_canary[session.canary].is_prepared.set()
 
     def request(visit: VisitDue) -> None:
-        visits[visit.canary].request(visit)
+        visits_by_canary[visit.canary].request(visit)
 
     def change_user(chosen: UserChosen) -> None:
-        by_name[chosen.canary].change_user(chosen.user)
+        clients_by_name[chosen.canary].change_user(chosen.user)
 
     return EventHandlers({Attached: note_session, VisitDue: request, UserChosen: change_user})

@@ -45,7 +45,7 @@ VISIT_MAX_S = 60.0
 """A visit that takes this much longer than a period proves nothing. The timeouts of a driver are shorter,
 unless it waits for a limit."""
 
-NOT_OF_THE_CHAT = (OwnFault, *OWN_MATTERS)
+INCONCLUSIVE_ERRORS = (OwnFault, *OWN_MATTERS)
 """The errors after which a visit proves nothing. A rate limit is not among them, because a visitor sends
 rarely."""
 
@@ -94,19 +94,19 @@ class Visits:
         self._clients = {client.canary.name: client for client in clients}
         self._timing = plan.config.heartbeat.of(clients[0].canary.shard)
         self._tell, self._bugs = tell, bugs
-        self._requests, self._due = trio.open_memory_channel[VisitDue](1)
+        self._to_queue, self._queue = trio.open_memory_channel[VisitDue](1)
         self._spares = SpareUsers(plan, clients, bugs, say, accepted, tell)
 
     def request(self, visit: VisitDue) -> None:
         with suppress(trio.WouldBlock):  # the judge requests the next one later
-            self._requests.send_nowait(visit)
+            self._to_queue.send_nowait(visit)
 
     async def run(self) -> None:
         """Once `is_prepared` is set, add the spare users to the channels and make visits. Never return."""
         await self.is_prepared.wait()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._spares.add_all)
-            async for visit in self._due:
+            async for visit in self._queue:
                 with isolated(PART):
                     await self._tell(await self._visit(visit))
 
@@ -122,10 +122,10 @@ class Visits:
         try:
             with attempt, trio.move_on_after(VISIT_MAX_S + self._timing.period_s):
                 if await self._spares.prepare(user):
-                    visit = await self._try(host, user, visit)
+                    visit = await self._test_account(host, user, visit)
         except* Exception as errors:  # noqa: BLE001 - a bug in one visit must not end the agent
             error = self._bugs.driver_error(errors, f"the visit of {due.user}")
-            if not isinstance(error, NOT_OF_THE_CHAT):
+            if not isinstance(error, INCONCLUSIVE_ERRORS):
                 can_send = False if is_member else None
                 visit = structs.replace(visit, can_send=can_send, can_receive=False, error=str(error))
         if visit.has_failed:
@@ -134,7 +134,8 @@ class Visits:
         await self._spares.close(user)
         return structs.replace(visit, at=trio.current_time())
 
-    async def _try(self, host: Client, user: Canary, visit: Visited) -> Visited:
+    async def _test_account(self, host: Client, user: Canary, visit: Visited) -> Visited:
+        """Open the visitor's session, and return `visit` with the results."""
         async with self._driver.attach(user) as session:
             if not user.member:
                 return structs.replace(visit, can_receive=True)  # an outsider must only connect
@@ -142,7 +143,7 @@ class Visits:
             direct = as_direct(session)
             async with trio.open_nursery() as reading:
                 reading.start_soon(direct.pass_receipts, inbox.add)
-                send = await self._send(host, user, session) if user.sends else None
+                send = await self._send_as_host(host, user, session) if user.sends else None
                 if send is not None:
                     visit = await self._judge_send(send, inbox, visit)
                 if visit.can_receive is None:
@@ -150,7 +151,7 @@ class Visits:
                 reading.cancel_scope.cancel()
         return visit
 
-    async def _send(self, host: Client, user: Canary, session: Session) -> GuestSend | None:
+    async def _send_as_host(self, host: Client, user: Canary, session: Session) -> GuestSend | None:
         """Let the visitor send the host's next heartbeat. Return None if the host does not send now."""
         with host.sender.lent_to(user, session.node, session.build) as send:
             with trio.move_on_after(self._timing.period_s + AHEAD_S):
@@ -163,7 +164,7 @@ class Visits:
     async def _judge_send(self, send: GuestSend, inbox: _Inbox, visit: Visited) -> Visited:
         """Return the visit with what the visitor's own heartbeat shows."""
         result = send.result
-        if result is None or isinstance(result, NOT_OF_THE_CHAT):
+        if result is None or isinstance(result, INCONCLUSIVE_ERRORS):
             return visit
         if not isinstance(result, Accepted):
             return structs.replace(visit, can_send=False, error=str(result))
@@ -173,7 +174,7 @@ class Visits:
             return structs.replace(visit, can_send=True, can_receive=True)
         if inbox.heartbeats:  # only its own is missing
             return structs.replace(visit, can_send=False, can_receive=True)
-        if self._heard_at() > send.sent_at:  # the canaries receive, and the visitor gets nothing
+        if self._last_receipt_at() > send.sent_at:  # the canaries receive, and the visitor gets nothing
             return structs.replace(visit, can_send=True, can_receive=False)
         return structs.replace(visit, can_send=False)  # the canaries have not received it either
 
@@ -184,7 +185,7 @@ class Visits:
         began_at = trio.current_time()
         allowance_s = self._timing.pause_allowance_s
         with trio.move_on_after(self._timing.period_s + 2 * allowance_s) as silence:
-            while not inbox.heartbeats and self._heard_at() < began_at + allowance_s:
+            while not inbox.heartbeats and self._last_receipt_at() < began_at + allowance_s:
                 with trio.move_on_after(CHECK_S):
                     await inbox.wait()
         with trio.move_on_after(CHECK_S):  # the visitor may get it a moment after the canary
@@ -193,6 +194,6 @@ class Visits:
             return None
         return bool(inbox.heartbeats)
 
-    def _heard_at(self) -> float:
+    def _last_receipt_at(self) -> float:
         """Return when a heartbeat last arrived at any canary of the shard."""
         return max(client.heard_at for client in self._clients.values())
