@@ -11,7 +11,8 @@ headline.py     the first line of an incident that is failing, recovering or res
                 words what users suffer, and headline_times.py since when
 place_words.py  the fixed forms for a `Place`, which `canary/judge/place/` decides
 changes.py      the deploys that came before, the builds that they make suspect, and how it ended
-next_step.py    the table that chooses the `Advice`. advice.py has its types, and advice_words.py its words
+next_step.py    the table that chooses the `Advice`, with step_conditions.py. advice.py has its types, and
+                advice_words.py its words
 updates.py      what has changed since the last message
 wordings.py     the words for each kind of failure and class of error; functions.py has those for functions
 

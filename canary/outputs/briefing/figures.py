@@ -50,7 +50,7 @@ def result_rows(incident: Incident) -> tuple[ResultRow, ...]:
 
 
 def _shows(row: ResultRow | None, kind: Kind) -> bool:
-    """Return True if a row can stand for an alarm of this kind. No other failure stands for lost messages."""
+    """Return True if a row shows an alarm of this kind. Any failing or slow row does, except for `LOST`."""
     if row is None or not row.hurts:
         return False
     return kind is not Kind.LOST or row.kind is Kind.LOST

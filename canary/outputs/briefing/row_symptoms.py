@@ -28,7 +28,7 @@ def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str
     """Return what users suffer from this kind of failure, such as `messages do not arrive`."""
     if function != TEXT:
         return function_symptom(function, kind, is_over)
-    if kind is Kind.LATE:  # the alarm of this kind is for arrivals within the deadline
+    if kind is Kind.LATE:  # slow messages, which meet the deadline, raise this alarm too
         return in_tense(f"messages {ARE_SLOW}", is_over)
     return in_tense(f"{WORDINGS[kind].noun} {WORDINGS[kind].suffers}", is_over)
 
