@@ -47,3 +47,8 @@ def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
     played = play(Script("connect", "timed out", "new", "growing", 12, "new", "restart"), seed=938935)
     assert "not been reached since" in played.messages[0].briefing["where"]
     assert [one for one in findings(played) if one.aspect == "harm"] == []
+
+
+def test_the_first_page_names_the_node_before_the_statistics_could():
+    played = play(Script("history", "refused", "one", "growing", 3, "fixed", "restart"), seed=43306640)
+    assert "n1" in played.messages[0].briefing["where"]
