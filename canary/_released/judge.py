@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from canary.events import IncidentId, Labels
 from canary.judge.incident.symptom import Symptom
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 REASONS_MAX = 50
 """Different error texts that are counted. A shard has a few dozen error codes."""

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from canary.events import Aspect, Attached, Finding, IncidentId, Outcome, Received, Sent, Trial
 from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
 from canary.judge.detector import Detector
-from canary.judge.record.history import RECENT_MAX, TrialHistory, TrialRecord, source_of
+from canary.judge.record.history import RECENT_MAX, TrialHistory
+from canary.judge.record.trial_record import TrialRecord, source_of
 from canary.judge.watch import JOINED, Watch
 from canary.outputs.live import LiveState
 from canary.outputs.metrics.definitions import REACH

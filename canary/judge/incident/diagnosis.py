@@ -64,7 +64,8 @@ from canary.judge.incident.trial_counts import EXAMPLES_MAX
 from canary.judge.place.evident import completed
 from canary.judge.place.scope import ATTRIBUTES_OF, Cells, covers, rule_set
 from canary.judge.place.shown import ShownPlaces
-from canary.judge.record.history import TrialHistory, TrialRecord, cells_of
+from canary.judge.record.history import TrialHistory
+from canary.judge.record.trial_record import TrialRecord, cells_of
 
 LOOKED_UP_S = 15.0
 """The heartbeats that are missing now must have failed for this long before their lookups can give the

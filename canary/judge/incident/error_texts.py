@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from canary.events import Kind
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 
 def read_alike(first: str, second: str) -> bool:

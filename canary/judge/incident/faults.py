@@ -19,8 +19,8 @@ from canary.judge.incident.error_texts import usual_reason
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import covers, gain
 from canary.judge.place.shown import WORKING_SHARE
-from canary.judge.record.history import TrialRecord, cells_of
 from canary.judge.record.rates import contrast
+from canary.judge.record.trial_record import TrialRecord, cells_of
 
 LOSS_MAX = 0.98
 """Highest failure rate that the search for the onset assumes, so that one good trial does not refute a total

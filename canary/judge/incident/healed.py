@@ -11,8 +11,8 @@ from operator import attrgetter
 
 from canary.events import Kind, Route, Rule
 from canary.judge.place.scope import covers, matches
-from canary.judge.record.history import TrialRecord
 from canary.judge.record.last_change import DIFFERENT
+from canary.judge.record.trial_record import TrialRecord
 
 HEALED_RATE_MAX = 0.75
 """The highest failure rate that `_healed_nodes` assumes. So even after a total failure, a node needs four

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from canary.bounded import put_bounded
 from canary.events import FAILED, HeartbeatId, Kind, Looked, Oracle, Rate, Route, Settled, Verdict
 from canary.judge.incident.symptom_summary import SymptomSummary
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 MISSING_MAX = 10_000
 """Missing heartbeats that are kept, for the examples and the kind of failure: an hour of three silent senders

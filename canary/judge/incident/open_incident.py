@@ -76,7 +76,8 @@ from canary.judge.place.outages import STEADY_S, Outages, down_nodes
 from canary.judge.place.patterns import Patterns
 from canary.judge.place.scope import covers, remove_region
 from canary.judge.record.failed_calls import FailedCalls
-from canary.judge.record.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
+from canary.judge.record.history import TrialChange, TrialHistory
+from canary.judge.record.trial_record import ARRIVED, TrialRecord
 from canary.judge.timeline.rollouts import uses_new_nodes
 
 CELLS_PER_S = 500

@@ -21,8 +21,9 @@ from canary.judge.incident.symptom import Symptom
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.scope import Cells
 from canary.judge.place.shown import SAME_TIME_S
-from canary.judge.record.history import TrialHistory, TrialRecord
+from canary.judge.record.history import TrialHistory
 from canary.judge.record.last_change import last_change, last_stretch
+from canary.judge.record.trial_record import TrialRecord
 
 WINDOW_S, WINDOW_FAILURES = 30.0, 12
 """The window begins `WINDOW_S` before the last failure. For a rare failure it begins earlier, so that it has

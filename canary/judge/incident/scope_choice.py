@@ -13,9 +13,9 @@ from canary.judge.incident.symptom import Symptom
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import Cells, covers, fit, loss_of, matches, rated, rule_set
 from canary.judge.place.shown import STRAY_SHARE, WORKING_SHARE, ShownPlaces
-from canary.judge.record.history import TrialRecord, cells_of
 from canary.judge.record.last_change import DIFFERENT
 from canary.judge.record.rates import contrast
+from canary.judge.record.trial_record import TrialRecord, cells_of
 
 ALIKE = 2 / 3
 """A failure has spread beyond its scope if the failure rate outside exceeds this part of the rate inside."""

@@ -39,7 +39,8 @@ from canary.judge.incident.faults import Fault, find_faults, place_of
 from canary.judge.incident.symptom import Symptom
 from canary.judge.place.outages import Outages
 from canary.judge.place.scope import outside
-from canary.judge.record.history import ARRIVED, TrialHistory, TrialRecord, cells_of
+from canary.judge.record.history import TrialHistory
+from canary.judge.record.trial_record import ARRIVED, TrialRecord, cells_of
 
 RECENT_S = 120.0
 """Other faults are searched among the trials of this time. In it a loss of 5 % on one node of three has

@@ -10,7 +10,7 @@ from math import inf
 from canary.events import ASPECTS, Aspect
 from canary.judge.incident.symptom import Symptom
 from canary.judge.place.shown import SAME_TIME_S
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 DELIVERY_ASPECTS = (Aspect.LIVE, Aspect.SEND, Aspect.SESSION)
 """Only their failures show that a shard delivers nothing. A read can fail after a run's last heartbeat."""

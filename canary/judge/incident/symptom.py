@@ -33,7 +33,7 @@ from canary.judge.incident.trial_counts import EXAMPLES_MAX, Exclusion, TrialCou
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import RuleSet, carried_loss, loss_of, matches, overall_loss, rated, rule_set
 from canary.judge.record.failed_calls import FailedCalls
-from canary.judge.record.history import TrialRecord, source_of
+from canary.judge.record.trial_record import TrialRecord, source_of
 from canary.judge.timeline import Timeline
 
 REPAIR_S = 5.0

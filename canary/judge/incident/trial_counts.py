@@ -17,7 +17,7 @@ from canary.bounded import put_bounded
 from canary.events import Conjunction, HeartbeatId, IncidentId, Kind, Labels, Rate, Route
 from canary.judge.incident.lookup_results import MISSING_MAX
 from canary.judge.place.scope import matches
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 CELLS_MAX = 4000
 """Upper limit of combinations of route and labels. It protects the memory from a shard that reports new node

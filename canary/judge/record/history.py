@@ -35,35 +35,8 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import Deliveries, Successes
-from canary.judge.record.postponed import PostponedEvents, Results, single_results
-from canary.judge.record.trial_record import (
-    ARRIVED,
-    EXCUSED,
-    EXPECTED,
-    LIVE,
-    MISSED,
-    OVERDUE,
-    TrialRecord,
-    cells_of,
-    source_of,
-)
-
-__all__ = [
-    "ARRIVED",
-    "EXCUSED",
-    "EXPECTED",
-    "MISSED",
-    "OVERDUE",
-    "RECENT_MAX",
-    "Results",
-    "TrialChange",
-    "TrialHistory",
-    "TrialRecord",
-    "cells_of",
-    "is_rate_limited",
-    "single_results",
-    "source_of",
-]
+from canary.judge.record.postponed import PostponedEvents, Results
+from canary.judge.record.trial_record import ARRIVED, EXPECTED, LIVE, TrialRecord, source_of
 
 RECENT_MAX = 20_000
 """Records that are kept for each aspect. For outcomes, these are nine minutes of 36 routes at 1 Hz.

@@ -36,7 +36,7 @@ from canary.judge.incident.symptom import (
     Symptom,
 )
 from canary.judge.incident.symptom_summary import SymptomSummary
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from tests.outputs.records import heartbeat, settled
 
 NOTHING = Rate(0, 0)

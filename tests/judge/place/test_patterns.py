@@ -9,7 +9,8 @@ import pytest
 from canary.events import UNKNOWN, Attached, End, Form, Kind, Labels, Live, Pattern, Rate, Route
 from canary.judge.incident.symptom_summary import SymptomSummary
 from canary.judge.place.patterns import Patterns
-from canary.judge.record.history import TrialHistory, TrialRecord
+from canary.judge.record.history import TrialHistory
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 from canary.plan import make_plan
 from tests.support.one_address import one_address

@@ -10,8 +10,8 @@ from canary.judge.place.evident import completed, nodes_in
 from canary.judge.place.explain import explain
 from canary.judge.place.place import scope_place
 from canary.judge.place.shown import ShownPlaces
-from canary.judge.record.history import TrialRecord, cells_of
 from canary.judge.record.results.common_node import common_node
+from canary.judge.record.trial_record import TrialRecord, cells_of
 
 
 def end(node: str) -> End:

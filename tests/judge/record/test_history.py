@@ -14,7 +14,8 @@ from canary.events import (
     Route,
     Trial,
 )
-from canary.judge.record.history import TrialHistory, TrialRecord
+from canary.judge.record.history import TrialHistory
+from canary.judge.record.trial_record import TrialRecord
 
 ANN, BEN = CanaryName("ann"), CanaryName("ben")
 ROUTE = Route(ANN, BEN)

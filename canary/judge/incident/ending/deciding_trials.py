@@ -12,7 +12,7 @@ from canary.events import CanaryName, Kind, Route, Scope
 from canary.judge.incident.trial_counts import TrialCounts
 from canary.judge.place.pod_paths import PodPath, pod_paths
 from canary.judge.place.scope import conditions
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 

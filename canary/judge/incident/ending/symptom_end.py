@@ -32,7 +32,7 @@ from canary.judge.incident.ending.recovery import Recovery
 from canary.judge.incident.trial_counts import TrialCounts
 from canary.judge.ledger.calls import GAP_MAX_S
 from canary.judge.record.failed_calls import FailedCalls
-from canary.judge.record.history import TrialRecord, source_of
+from canary.judge.record.trial_record import TrialRecord, source_of
 
 GIVEN_UP_S = 6.0
 """The agent waits for a hanging trial for at most this long. This limits `Ending.given_up_at`: a failure that

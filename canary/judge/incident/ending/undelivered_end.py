@@ -14,7 +14,7 @@ from canary.judge.incident.ending.deciding_trials import DecidingTrials
 from canary.judge.incident.ending.recovery import Recovery
 from canary.judge.incident.ending.symptom_end import SymptomEnd
 from canary.judge.incident.trial_counts import TrialCounts
-from canary.judge.record.history import ARRIVED, EXCUSED, EXPECTED, MISSED, OVERDUE, TrialRecord
+from canary.judge.record.trial_record import ARRIVED, EXCUSED, EXPECTED, MISSED, OVERDUE, TrialRecord
 
 CUT_SHORT_S = 6.0
 """An excused heartbeat that was due up to this long after the last failure extends the failure's duration.

@@ -8,7 +8,7 @@ from canary.events import Attached, End, Kind, Labels, Live, Rate, Route, Rule, 
 from canary.events.fleet_memory import Trail
 from canary.judge.incident.ending.witnesses.proof import Proof
 from canary.judge.incident.symptom import Symptom
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 from canary.plan import make_plan
 from tests.support.one_address import one_address

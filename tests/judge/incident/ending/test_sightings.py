@@ -9,7 +9,7 @@ import pytest
 from canary.events import UNKNOWN, Attached, Canary, Detached, End, Labels, Route
 from canary.judge.incident.ending.witnesses.route_results import RouteResults
 from canary.judge.incident.ending.witnesses.sightings import Sightings
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 END = End("eu", UNKNOWN, UNKNOWN)

@@ -8,7 +8,7 @@ from math import inf
 
 from canary.config.document import OCCUPIED_MAX
 from canary.events import UNKNOWN, CanaryName, Route
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 EVERYWHERE_MIN = 3

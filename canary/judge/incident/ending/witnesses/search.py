@@ -18,7 +18,7 @@ from math import inf
 from canary.events import UNKNOWN, CanaryName
 from canary.events.fleet_memory import Trail
 from canary.judge.incident.ending.recovery import clean_needed
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 SETTLE_S = 2.0

@@ -16,7 +16,7 @@ from math import inf
 
 from canary.events import CanaryName, Route
 from canary.events.fleet_memory import NodePair
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 
 CONFIRMING = 3
