@@ -3,13 +3,10 @@
 A `Gap` of the timeline is a time in which a canary had no session.
 """
 
-from math import inf
-
 from msgspec.structs import replace
 
 from canary.events import Aspect, Attached, Detached, Outcome, Trial, Tried, Withdrawn
 from canary.judge.timeline import Timeline
-from canary.judge.timeline.timeline import Gap
 
 
 def reconnect_test(fact: Attached | Detached | Withdrawn, timeline: Timeline) -> Tried | None:
@@ -38,7 +35,7 @@ def is_explained_by_failing_connects(trial: Outcome | Trial, timeline: Timeline)
     gap = timeline.last_gaps.get(trial.route.receiver)
     if gap is None:
         return False
-    was_kept_out = _is_open(gap) or bool(gap.failed_attempts_at)
+    was_kept_out = gap.is_open or bool(gap.failed_attempts_at)
     return was_kept_out and any(timeline.session(member.name) for member in timeline.members(shard))
 
 
@@ -48,12 +45,8 @@ def _is_reconnect(fact: Attached, timeline: Timeline) -> bool:
     A renewal reports its own test. A session that was silent, or open before, needed no new connection.
     """
     gap = timeline.last_gaps.get(fact.canary)
-    was_silent = gap is not None and _is_open(gap) and gap.last.is_silent
+    was_silent = gap is not None and gap.is_open and gap.last.is_silent
     was_open_before = any(session.connection == fact.connection for session in timeline.sessions(fact.canary))
     if was_silent or was_open_before:
         return False
     return not timeline.session(fact.canary)
-
-
-def _is_open(gap: Gap) -> bool:
-    return gap.until_at == inf

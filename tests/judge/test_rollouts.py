@@ -20,7 +20,7 @@ from canary.events import (
 from canary.judge.incident.cause import have_one_cause
 from canary.judge.incident.fault_of_record import fault_of
 from canary.judge.timeline import Timeline
-from canary.judge.timeline.rollouts import replica_set_of, rollout_of
+from canary.judge.timeline.rollouts import replica_set_of, updated_rollout
 from canary.outputs.briefing import briefing
 from tests.outputs.records import WALL_OFFSET_S, incident
 
@@ -67,7 +67,7 @@ class Fleet:
             self.timeline.lives.note_list(listing)
 
     def diagnosed(self, *failed_paths: tuple[str, str], failure=INCIDENT, now: float = 104.0):
-        return replace(failure, rollout=rollout_of(self.timeline, failure, failed_paths, 1.0, now))
+        return replace(failure, rollout=updated_rollout(self.timeline, failure, failed_paths, 1.0, now))
 
 
 def events(failure) -> list[tuple[str, NodeEvent]]:

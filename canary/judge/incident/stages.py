@@ -33,7 +33,7 @@ from canary.judge.record.history import TrialHistory
 from canary.judge.record.measuring.meter import Meter
 from canary.judge.timeline import Timeline, absences
 from canary.judge.timeline.deploys import deploys_of, gone_builds
-from canary.judge.timeline.rollouts import rollout_of
+from canary.judge.timeline.rollouts import updated_rollout
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,7 +122,7 @@ class Stages:
             incident.failure, deploys=deploys_of(self.timing.timeline, incident.with_all_places)
         )
         period_s = self.timing.period_s(failure.shards)
-        rollout = rollout_of(self.fleet_timeline, failure, incident.failed_paths, period_s, now)
+        rollout = updated_rollout(self.fleet_timeline, failure, incident.failed_paths, period_s, now)
         failure = replace(failure, rollout=rollout)
         failure = with_hidden_times(failure, self.history, self.timing, self.wall_offset_s)
         failure = self.meter.measure(failure, beside, incident.changed_at, now)

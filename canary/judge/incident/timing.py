@@ -23,9 +23,9 @@ class TrialTiming:
     def period_s(self, shards: Collection[str]) -> float:
         """Return the longest time between two heartbeats through one node of these shards.
 
-        That is more than the configured period if the canaries send in rotation, by the factor `stretch`.
+        That is more than the configured period if the canaries send in rotation: see `periods_per_send`.
         """
-        return self.heartbeats.slowest(shards).period_s * self.timeline.stretch(shards)
+        return self.heartbeats.slowest(shards).period_s * self.timeline.periods_per_send(shards)
 
     def schedule(self, shards: Collection[str]) -> TrialSchedule:
         return TrialSchedule(self.period_s(shards), self.has_extra_trials)

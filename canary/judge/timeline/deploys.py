@@ -133,4 +133,4 @@ def _had_gone(timeline: Timeline, failure: FailureRecord, deploy: Deploy) -> boo
     if deploy.node in lost | nodes_in(failure.scope):
         return False
     onset_at = failure.onset_wall - timeline.wall_offset_s
-    return timeline.gone_at(deploy.shard, deploy.node) < onset_at - AFTER_S
+    return timeline.was_last_used_before(deploy.shard, deploy.node, onset_at - AFTER_S)

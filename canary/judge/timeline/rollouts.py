@@ -2,8 +2,8 @@
 
 Most bad deploys change only a setting. `deploys.py` finds those that bring a new build.
 
-`incident/stages.py` calls `rollout_of` at each evaluation of an open incident, and stores the result in
-`failure.rollout`. A `NodeRollout` goes through up to three states:
+`incident/stages.py` calls `updated_rollout` at each evaluation of an open incident, and stores the result in
+`failure.rollout` for the next call. A `NodeRollout` goes through up to three states:
 
     found     nodes have changed shortly before the onset. Alerts state that as a fact
     suspect   the failed tests have used the new nodes. Alerts advise undoing it. It stays suspect
@@ -14,7 +14,6 @@ A *start* is a change in which a node has joined or restarted. Such a node is *n
 
 import re
 from collections.abc import Collection, Sequence
-from math import inf
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -27,7 +26,9 @@ SOON_S = 120.0
 """A failure follows a rollout or a deploy *soon* if it begins at most this long after it."""
 
 SUSPECTING_S = 30.0
-"""A rollout is found, and becomes suspect, only within this time after the incident has opened."""
+"""A rollout is found, and becomes suspect, only within this time after the incident has opened.
+
+Later on, the failed tests may be so few that all use a new node by chance."""
 
 NODES_MAX = 100
 """The most changes, and the most new nodes, in a record."""
@@ -58,12 +59,12 @@ def replica_set_of(node: str) -> str:
     return match["replica_set"] if match else ""
 
 
-def rollout_of(
+def updated_rollout(
     timeline: Timeline, failure: FailureRecord, failed_paths: Collection[Path], period_s: float, now: float
 ) -> NodeRollout | None:
-    """Return the present state of `failure.rollout`. What an earlier run has found is kept.
+    """Return the next state of `failure.rollout`, which may be from an earlier run. No argument is changed.
 
-    It is None if no node has changed, or if a node got a new build, which is a matter for `deploys.py`.
+    It is None if no rollout was found, or if a node got a new build, which is a matter for `deploys.py`.
 
     Args:
         failed_paths: the path of each failed test of the failure.
@@ -74,26 +75,29 @@ def rollout_of(
         return None
     changes = _changes_since(timeline, failure.shards, from_wall)
     now_wall = now + timeline.wall_offset_s
+    is_incident_new = now_wall <= failure.opened_wall + SUSPECTING_S
+
+    # Found? Until the rollout is suspect, a newer finding replaces it.
     rollout = failure.rollout
-    # The limit in time guards against chance: later on, the failed tests may be so few that all happen to
-    # use a new node.
-    may_suspect = now_wall <= failure.opened_wall + SUSPECTING_S
-    if may_suspect and not (rollout and rollout.is_suspect):
-        rollout = _rollout_from(timeline, _possible_causes(changes, failure, failed_paths)) or rollout
-    if rollout is None or not rollout.starts:
+    is_suspect = rollout is not None and rollout.is_suspect
+    if is_incident_new and not is_suspect:
+        causes = _possible_causes(changes, failure, failed_paths)
+        if causes:
+            rollout = _rollout_from(timeline, causes)
+    if rollout is None or not rollout.starts:  # without a new node, it becomes neither suspect nor undone
         return rollout
 
-    # `rollout.starts` are those that may have caused the failure. `all_starts` also has all later ones.
+    # Suspect? `rollout.starts` are those that may have caused the failure. `all_starts` also has later ones.
     first_wall = rollout.starts[0].wall
     all_starts = [change for change in changes if change.is_start and change.wall >= first_wall]
     rollout = _with_new_nodes(rollout, all_starts)
-    if may_suspect and _is_to_blame(rollout, failure, failed_paths):
+    if is_incident_new and _is_to_blame(rollout, failure, failed_paths):
         rollout = replace(rollout, is_suspect=True)
-    # If the failure is that sessions are lost, new nodes that disappear are its symptom, and no rollback.
-    is_undone = failure.kind is not Kind.DETACHED and _is_undone(timeline, rollout, all_starts)
-    if not is_undone:
-        return replace(rollout, undone_wall=None)
-    return replace(rollout, undone_wall=rollout.undone_wall or now_wall)
+
+    # Undone? If the failure is that sessions are lost, new nodes that disappear are its symptom, no rollback.
+    if failure.kind is not Kind.DETACHED and _is_undone(timeline, rollout, all_starts):
+        return replace(rollout, undone_wall=rollout.undone_wall or now_wall)
+    return replace(rollout, undone_wall=None)
 
 
 def _changes_since(timeline: Timeline, shards: Collection[str], from_wall: float) -> list[NodeChange]:
@@ -134,11 +138,11 @@ def _is_one_bad_node(rollout: NodeRollout, failure: FailureRecord, failed_paths:
     """
     started = {change.node for change in rollout.starts}
     have_worked = all(change.wall <= failure.onset_wall - WORKED_S for change in rollout.starts)
-    in_each_failure = started.intersection(*failed_paths)
-    # The new nodes are pods, and no ReplicaSet is new. So older pods have the same settings.
-    has_old_replica_set = not rollout.replica_set and all(map(replica_set_of, started))
+    is_one_in_each_failure = bool(started.intersection(*failed_paths))
+    are_pods = all(map(replica_set_of, started))
+    has_old_replica_set = are_pods and not rollout.replica_set  # a rollout names only a new ReplicaSet
     has_nodes_with_same_settings = len(started) > 1 or has_old_replica_set
-    return have_worked and bool(in_each_failure) and has_nodes_with_same_settings
+    return have_worked and is_one_in_each_failure and has_nodes_with_same_settings
 
 
 def _has_new_build(timeline: Timeline, failure: FailureRecord, from_wall: float) -> bool:
@@ -170,14 +174,12 @@ def _may_be_cause(change: NodeChange, failure: FailureRecord, failed_nodes: Coll
     return change.wall <= failure.onset_wall + AFTER_S
 
 
-def _rollout_from(timeline: Timeline, changes: Sequence[NodeChange]) -> NodeRollout | None:
-    """Return the rollout that consists of these changes, which are oldest first. None without changes.
+def _rollout_from(timeline: Timeline, changes: Sequence[NodeChange]) -> NodeRollout:
+    """Return the rollout that consists of these changes, which are oldest first.
 
     If the pod that joined last is of a ReplicaSet that no older node had, the rollout names that ReplicaSet.
     Starts before its first pod are then left out.
     """
-    if not changes:
-        return None
     joins = [change for change in changes if change.event is NodeEvent.JOINED]
     replica_set = replica_set_of(joins[-1].node) if joins else ""
     if replica_set:
@@ -199,9 +201,9 @@ def _is_undone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[No
     if rollout.replica_set:
         own_starts += [start for start in all_starts if replica_set_of(start.node) == rollout.replica_set]
     restarts = [start for start in all_starts if start.event is NodeEvent.RESTARTED]
-    restarted_wall = {restart.node: restart.wall for restart in restarts}
+    last_restart_wall = {restart.node: restart.wall for restart in restarts}
     for start in own_starts:
-        has_restarted = restarted_wall.get(start.node, -inf) > start.wall
-        if not has_restarted and not timeline.has_gone(start.shard, start.node):
+        has_restarted = start.node in last_restart_wall and last_restart_wall[start.node] > start.wall
+        if not has_restarted and not timeline.has_left_shard(start.shard, start.node):
             return False
     return True

@@ -120,7 +120,7 @@ class Timeline:
         """By shard. Only balanced shards have placements."""
         self.lives = NodeLives(wall_offset_s)
         self.builds = BuildHistory(self.canaries, self.serving, self.balanced, self.nodes, wall_offset_s)
-        self._node_of = {canary.name: canary.node or UNKNOWN for canary in self.canaries.values()}
+        self._last_nodes = {canary.name: canary.node or UNKNOWN for canary in self.canaries.values()}
         """The node that each canary has met last."""
 
     # --- sessions
@@ -133,7 +133,7 @@ class Timeline:
     def members(self, shard: str) -> list[Canary]:
         return [canary for canary in self.serving(shard) if canary.member]
 
-    def stretch(self, shards: Collection[str]) -> float:
+    def periods_per_send(self, shards: Collection[str]) -> float:
         """Return the most periods between two heartbeats through one node of these shards.
 
         The reserve adds no heartbeats, and shares those of the planned members. With 3 of each, a member
@@ -171,32 +171,29 @@ class Timeline:
 
     def last_node_of(self, canary: CanaryName) -> str:
         """As `node_of`. Without a session, it is the node that the canary had, or that it is pinned to."""
-        return self._node_of[canary]
+        return self._last_nodes[canary]
 
     def connected_nodes(self, shard: str) -> list[ConnectedNode]:
         oldest_first = sorted(self.open_sessions(shard), key=lambda session: session.at)
         builds = {session.node: session.build for session in oldest_first}
         return [ConnectedNode(node, builds[node]) for node in sorted(builds.keys() - {UNKNOWN})]
 
-    def gone_at(self, shard: str, name: str) -> float:
-        """Return when a node stopped serving the canaries, to compare it with an onset. inf if it still may.
-
-        If nodes have their own addresses, a node has gone once no canary is assigned to it, and the time is
-        that of its last use. A load balancer also moves canaries away from nodes that still run. There the
-        node must have ended a session, and opened none since. Unlike `has_gone`, this reads no list of nodes.
-        """
+    def was_last_used_before(self, shard: str, name: str, before_at: float) -> bool:
+        """Return True if the canaries stopped using a node before this time. The node may still run."""
         node = self.nodes[shard].get(name)
         if node is None or any(self.last_node_of(canary.name) == name for canary in self.serving(shard)):
-            return inf
-        if shard not in self.balanced:
-            return max(node.seen_at, node.closed_at, node.tested_until_at)
-        return node.closed_at if node.closed_at > node.seen_at else inf
+            return False
+        if shard in self.balanced:
+            # A load balancer also moves canaries away from a node that still serves. So the node must have
+            # ended a session, and opened none since.
+            return node.seen_at < node.closed_at < before_at
+        return max(node.seen_at, node.closed_at, node.tested_until_at) < before_at
 
-    def has_gone(self, shard: str, node: str) -> bool:
-        """Return True if a node has left its shard, as after a rollback, and has no session.
+    def has_left_shard(self, shard: str, node: str) -> bool:
+        """Return True if a node has no session and is no longer part of the shard, as after a rollback.
 
         If the shard has a list of nodes, as in DNS, that decides. Otherwise the node must have closed its
-        last session. Unlike for `gone_at`, a canary may still be assigned to it.
+        last session. A canary may still be assigned to it.
         """
         return not self._has_session(shard, node) and self.lives.has_gone(shard, node)
 
@@ -210,6 +207,7 @@ class Timeline:
             return
         self.started_at = min(self.started_at, fact.at)
         self._sessions.setdefault(canary.name, deque(maxlen=SESSIONS_KEPT))
+        # Each of these facts ends the present session: an `Attached` replaces it.
         ended = self._open.pop(canary.name, None)
         last_gap = self.last_gaps.get(canary.name)
         open_gap = last_gap if last_gap and last_gap.is_open else None
@@ -218,15 +216,16 @@ class Timeline:
         if isinstance(fact, Detached):
             self._detach(canary, fact, ended, open_gap)
             return
+
         if open_gap:
             open_gap.until_at = fact.at
         if isinstance(fact, Attached):
             self._attach(canary, fact, open_gap)
         else:  # `Withdrawn`
             del self._sessions[canary.name]
-            self._node_of[canary.name] = UNKNOWN
+            self._last_nodes[canary.name] = UNKNOWN
         if canary.is_balanced and canary.member:
-            self.placements[canary.shard].note(canary.name, self._node_of[canary.name], fact.at)
+            self.placements[canary.shard].note(canary.name, self._last_nodes[canary.name], fact.at)
 
     def observe_call(self, call: Tried) -> None:
         """Take only the node that a load balancer has chosen for a call."""
@@ -243,7 +242,7 @@ class Timeline:
         for gaps in self.gaps.values():
             while gaps and gaps[0].until_at < before_at:
                 gaps.popleft()
-        in_use = set(self._node_of.values())
+        in_use = set(self._last_nodes.values())
         for nodes in self.nodes.values():
             nodes.forget(before_at, in_use)
         self.lives.forget(before_at, in_use)
@@ -254,8 +253,9 @@ class Timeline:
         has_stayed = bool(sessions) and sessions[-1].node == fact.node
         if not has_stayed or fact.node == UNKNOWN:
             self.moves[canary.name].append(fact.at)
-        self._note_reached(canary, fact, has_stayed)
-        self._note_node_runs(canary, fact, ended_gap)
+        self._note_watch_begins(canary, fact, has_stayed)
+        self._note_node_back(canary.shard, fact)
+        self._note_sign_of_life(canary, fact, ended_gap)
         # A silent session that answers again is reported as `Attached` once more. It is no new session, and
         # keeps its first record, so that it still counts as the one that has seen the failure.
         was_silent = ended_gap is not None and ended_gap.last.is_silent
@@ -263,17 +263,18 @@ class Timeline:
         if not is_same_session:
             sessions.append(fact)
         self._open[canary.name] = sessions[-1]
-        self._node_of[canary.name] = fact.node
+        self._last_nodes[canary.name] = fact.node
 
-    def _note_reached(self, canary: Canary, fact: Attached, has_stayed: bool) -> None:
-        """Record that the node of a new session is back, and since when members have tested it."""
+    def _note_watch_begins(self, canary: Canary, fact: Attached, has_stayed: bool) -> None:
+        """Record if a member arrives at a node that no member has tested for `UNWATCHED_S`."""
         node = self.nodes[canary.shard].use(fact.node)
-        was_unwatched = fact.at > node.tested_until_at + UNWATCHED_S and not self._has_member(
-            canary.shard, fact.node
-        )
-        if canary.member and not has_stayed and was_unwatched:
+        is_arriving_member = canary.member and not has_stayed
+        was_tested_lately = fact.at <= node.tested_until_at + UNWATCHED_S
+        if is_arriving_member and not was_tested_lately and not self._has_member(canary.shard, fact.node):
             node.watched_from_at = fact.at
-        for gap in self.gaps[canary.shard]:
+
+    def _note_node_back(self, shard: str, fact: Attached) -> None:
+        for gap in self.gaps[shard]:
             if not gap.is_node_back and gap.node == fact.node:
                 gap.node_back_at = fact.at
 
@@ -281,7 +282,7 @@ class Timeline:
         sessions = (session for session in self.open_sessions(shard) if session.node == node)
         return any(self.canaries[session.canary].member for session in sessions)
 
-    def _note_node_runs(self, canary: Canary, fact: Attached, ended_gap: Gap | None) -> None:
+    def _note_sign_of_life(self, canary: Canary, fact: Attached, ended_gap: Gap | None) -> None:
         if fact.node in NO_NAMES:
             return
         if canary.is_balanced:
@@ -293,7 +294,7 @@ class Timeline:
     def _detach(self, canary: Canary, fact: Detached, ended: Attached | None, gap: Gap | None) -> None:
         """Begin a gap or extend the open `gap`. `ended` is the lost session, or None for a failed attempt."""
         if fact.node and not canary.is_balanced:  # with `address_per_node`, it may have tried another node
-            self._node_of[canary.name] = fact.node
+            self._last_nodes[canary.name] = fact.node
         if gap:
             gap.last = fact
         if fact.bug:
@@ -308,7 +309,8 @@ class Timeline:
         self._note_sign_of_stop(gap, fact, has_ended_session=ended is not None)
 
     def _note_sign_of_stop(self, gap: Gap, fact: Detached, has_ended_session: bool) -> None:
-        shard, node = gap.canary.shard, self._node_of[gap.canary.name]
+        """Pass a closed session or a failed attempt to `lives`, if its node has no session left."""
+        shard, node = gap.canary.shard, self._last_nodes[gap.canary.name]
         if node in NO_NAMES or self._has_session(shard, node):
             return
         if has_ended_session and gap.is_closed_by_chat:

@@ -48,8 +48,10 @@ class HeartbeatTests:
         self.shard = shard
         self.period_s = timing.period_s
         self.deadline_s = timing.deadline_s
-        self.round_s = PROBE_ROUND_S if measuring.is_of_probes else self.period_s * timeline.stretch([shard])
-        """Each sender sends once in this time. `Timeline.stretch` is a factor, which is above 1 while further
+        self.round_s = (
+            PROBE_ROUND_S if measuring.is_of_probes else self.period_s * timeline.periods_per_send([shard])
+        )
+        """Each sender sends once in this time. `Timeline.periods_per_send` is above 1 while further
         canaries (the reserve) take turns with the planned senders."""
         self._slow_bound_s = cache(partial(measuring.slow_bound_s, shard))
         self.silences = [gap for gap in timeline.gaps[shard] if gap.first.is_silent and gap.canary.member]

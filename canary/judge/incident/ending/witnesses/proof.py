@@ -308,10 +308,14 @@ class Proof:
     def awaits_turn(self) -> bool:
         """True if it `awaits_witness` because the canaries send in rotation, on a shard with many nodes.
 
-        `Timeline.stretch` is then above 1: it is the number of periods between two sends through one node.
+        `Timeline.periods_per_send`, the number of periods between two sends through a node, is then above 1.
         """
         is_of_heartbeats = self.symptom.source in (Aspect.LIVE, Aspect.SEND)
-        return is_of_heartbeats and self.awaits_witness and self._timeline.stretch([self.trail.shard]) > 1
+        return (
+            is_of_heartbeats
+            and self.awaits_witness
+            and self._timeline.periods_per_send([self.trail.shard]) > 1
+        )
 
     def is_quiet_since(self, at: float) -> bool:
         """Return True if tests have succeeded for so long after `at` that a failure would have shown.

@@ -82,7 +82,7 @@ class RouteResults:
         each. The order varies, so a node may come first in one cycle and last in the next. That doubles the
         gap, to 4. The cycle of other agents is estimated from their heartbeats.
         """
-        own_cycle = self._timeline.stretch([shard])
+        own_cycle = self._timeline.periods_per_send([shard])
         remote_cycle = len(self._remote_nodes) / max(len(self._remote_senders), 1)
         cycle = max(remote_cycle, own_cycle)
         return 2 * cycle if cycle > 1 else 1.0
