@@ -14,6 +14,7 @@ proven. `canary/fleet/placement/drains.py` makes these decisions, and `leave_s` 
 
 from dataclasses import dataclass
 from math import ceil, inf, log
+from typing import NamedTuple
 
 from canary.config import Config, Shard
 from canary.plan import connect_every_s
@@ -37,7 +38,7 @@ SPREAD_S = 10.0
 CHECK_TURN_S = 4.5
 """The time that a spot check allows for finding and testing one node."""
 
-MISSED = 1e-4
+SEARCH_MISS_CHANCE = 1e-4
 """The accepted chance that a faulty node is found later than `search_s` states."""
 
 DRAIN_DOUBT, DRAIN_SUSPICION, DRAIN_CHANCE = 0.2, 0.01, 1e-4
@@ -67,20 +68,24 @@ class Turns:
     """The time from one new session of a region's canaries to the next. inf: they take no turns."""
     stay_s: float
     """A session stays at least this long, so that a fault of its node shows."""
-    is_one_lap: bool = False
-    """True if the turns end when each node has had a canary."""
+    is_spot_check: bool = False
+    """In a spot check, the turns end when each node has had a canary."""
     renew_s: float = inf
     """The age at which a session is due for renewal. inf: the run keeps its sessions if it can."""
     leave_after_s: float = 0.0
     """The key `[heartbeat] leave_after`: a node counts as drained if it gets no new session for so long.
     0: not set, so the `DRAIN_` thresholds decide."""
 
+    @property
+    def are_enabled(self) -> bool:
+        return self.every_s != inf
+
 
 def turns_of(config: Config, shard: Shard) -> Turns:
     timing = config.heartbeat.of(shard.name)
     stay_s = max(STAY_S, 2 * timing.period_s + timing.deadline_s)
     if shard.driver.opens_pages or not timing.extra_traffic:
-        return Turns(inf, stay_s, leave_after_s=timing.leave_after_s)
+        return Turns(every_s=inf, stay_s=stay_s, leave_after_s=timing.leave_after_s)
     # The moving canaries change their nodes one after the other, and each must stay for `stay_s`.
     every_s = max(TURN_S, stay_s / _moving_canaries(shard))
     return Turns(every_s, stay_s, renew_s=timing.renew_s, leave_after_s=timing.leave_after_s)
@@ -90,7 +95,7 @@ def turns_of_check(config: Config, shard: Shard) -> Turns:
     """Return the turns of a spot check, which visits each node once and without a pause."""
     overlap_s = 1.0  # the replaced session receives too for this long
     stay_s = overlap_s + 1.5 * config.heartbeat.of(shard.name).period_s
-    return Turns(every_s=0.0, stay_s=stay_s, is_one_lap=True, leave_after_s=inf)
+    return Turns(every_s=0.0, stay_s=stay_s, is_spot_check=True, leave_after_s=inf)
 
 
 def check_limit_s(config: Config, shard: Shard, nodes: int) -> float:
@@ -103,12 +108,14 @@ def search_s(config: Config, shard: Shard, nodes: int) -> float:
 
     It needs no names of nodes. It assumes that the balancer gives each node an equal share of new sessions.
     """
-    every_s = turns_of(config, shard).every_s + STEP_S
-    if not shard.expects_several_nodes or every_s == inf:  # no turns: only renewals open new sessions
+    turns = turns_of(config, shard)
+    if shard.expects_several_nodes and turns.are_enabled:
+        every_s = turns.every_s + STEP_S
+    else:  # only renewals open new sessions
         every_s = _renew_s(config, shard) / _moving_canaries(shard)
     # n new sessions all miss the node with the chance (1 - 1/nodes)^n. With 3 nodes, that falls below
-    # `MISSED` at n = 23. At one session in 11 s, the result is 253 s.
-    return every_s * ceil(log(MISSED) / log(1 - 1 / nodes))
+    # `SEARCH_MISS_CHANCE` at n = 23. At one session in 11 s, the result is 253 s.
+    return every_s * ceil(log(SEARCH_MISS_CHANCE) / log(1 - 1 / nodes))
 
 
 def sessions_to_rule_out(reached: int, chance: float) -> int:
@@ -135,32 +142,48 @@ def avoided_min_s(renew_s: float, nodes: int) -> float:
     return max(AVOIDED_MIN_S, nodes * min(AVOIDED_S_PER_NODE, renew_s / 2))
 
 
+class _DrainTimes(NamedTuple):
+    usual_gap_s: float
+    """The time between two new sessions before a drain is in doubt."""
+    quick_gap_s: float
+    """The same from then on."""
+    move_s: float
+    """The time from the proof until all sessions have left the node."""
+
+
 def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     """Return the time within which canary leaves one of so many named nodes that is drained and healthy."""
     turns = turns_of(config, shard)
-    # The time between two new sessions: before a drain is in doubt, and from then on.
-    usual_gap_s = connect_every_s(config, shard) + STEP_S
-    quick_gap_s = QUICK_S
-    move_s = MOVE_S
-    if turns.every_s == inf:  # there are only the regular renewals
-        renew_s = _renew_s(config, shard)
-        usual_gap_s = quick_gap_s = renew_s / _moving_canaries(shard)
-        move_s += renew_s
+    times = _drain_times(config, shard, turns)
     if turns.leave_after_s:  # that time is checked only at a new session, which may take one more gap
-        return turns.leave_after_s + quick_gap_s + move_s
-    # Each count is of new sessions since the drain began. The proof has two conditions:
-    #   1. The chance is below `DRAIN_CHANCE`.
-    #   2. It is below `DRAIN_SUSPICION`, `nodes // 2` more sessions have reached enough other nodes, and then
-    #      the node is missed as often again as for a doubt.
-    # With 3 nodes, the doubt takes 7 sessions, and the proof max(26, 15 + 1 + 7). The first 7 come at the
-    # usual pace, and the other 19 quickly.
-    sessions_to_doubt = sessions_to_rule_out(nodes - 1, DRAIN_DOUBT)
-    sessions_to_suspect = sessions_to_rule_out(nodes - 1, DRAIN_SUSPICION) + nodes // 2
-    sessions_to_prove = max(
-        sessions_to_rule_out(nodes - 1, DRAIN_CHANCE), sessions_to_suspect + sessions_to_doubt
-    )
-    proof_s = sessions_to_doubt * usual_gap_s + (sessions_to_prove - sessions_to_doubt) * quick_gap_s
-    return max(proof_s, avoided_min_s(turns.renew_s, nodes) + usual_gap_s) + move_s
+        return turns.leave_after_s + times.quick_gap_s + times.move_s
+    # With 3 nodes, the first 7 sessions come at the usual pace, and 19 more come quickly.
+    usual_sessions = sessions_to_rule_out(nodes - 1, DRAIN_DOUBT)
+    quick_sessions = _sessions_to_prove_drain(nodes) - usual_sessions
+    proof_s = usual_sessions * times.usual_gap_s + quick_sessions * times.quick_gap_s
+    earliest_s = avoided_min_s(turns.renew_s, nodes) + times.usual_gap_s
+    return max(proof_s, earliest_s) + times.move_s
+
+
+def _drain_times(config: Config, shard: Shard, turns: Turns) -> _DrainTimes:
+    if turns.are_enabled:
+        return _DrainTimes(connect_every_s(config, shard) + STEP_S, QUICK_S, MOVE_S)
+    # Only the regular renewals open new sessions.
+    renew_s = _renew_s(config, shard)
+    gap_s = renew_s / _moving_canaries(shard)
+    return _DrainTimes(gap_s, gap_s, MOVE_S + renew_s)
+
+
+def _sessions_to_prove_drain(nodes: int) -> int:
+    """Return how many new sessions in a row must miss one of so many nodes. Two conditions must both hold."""
+    others = nodes - 1
+    # 1. The chance is below `DRAIN_CHANCE`. With 3 nodes, that takes 26 sessions.
+    for_chance = sessions_to_rule_out(others, DRAIN_CHANCE)
+    # 2. The node has passed the states of `drains.py`, one after the other. With 3 nodes: 15 + 1 + 7.
+    to_suspect = sessions_to_rule_out(others, DRAIN_SUSPICION)
+    to_reach_other_nodes = nodes // 2
+    to_miss_again = sessions_to_rule_out(others, DRAIN_DOUBT)
+    return max(for_chance, to_suspect + to_reach_other_nodes + to_miss_again)
 
 
 def _renew_s(config: Config, shard: Shard) -> float:

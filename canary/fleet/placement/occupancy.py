@@ -86,7 +86,7 @@ class Occupancy:
 
     @property
     def is_spot_check(self) -> bool:
-        return self.turns.is_one_lap
+        return self.turns.is_spot_check
 
     @property
     def permits_turns(self) -> bool:
