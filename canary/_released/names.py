@@ -637,6 +637,7 @@ NAMES: dict[str, str] = {
     "canary.judge.own_health.selfcheck.Reading": "canary.judge.own_health.selfcheck.ClockReading",
     "canary.judge.spotcheck.AMBIGUOUS": "canary.judge.spotcheck.matrix.AMBIGUOUS",
     "canary.judge.spotcheck.ARRIVED": "canary.judge.spotcheck.result.ARRIVED",
+    "canary.judge.watch.JOINED": "canary.judge.watch.FREQUENT_FACTS",
     "canary.ledger.ARRIVED": "canary.judge.detector.rounds.ARRIVED",
     "canary.ledger.BOTH": "canary.judge.ledger.entry_table.ALL_ORACLES",
     "canary.ledger.KINDS": "canary.judge.ledger.reports.FLAG_KINDS",

@@ -8,7 +8,7 @@ from math import inf
 import trio
 
 from canary.events import Attempted, Discovered, Fact, ProbeFact, Received, Resumed, Sent, Visited
-from canary.judge.watch import JOINED
+from canary.judge.watch import FREQUENT_FACTS
 
 FACTS_MAX = 10_000
 """The most facts that wait for the judge, half a second of its work. When there are more, the canaries wait."""
@@ -66,7 +66,7 @@ class FactQueue:
     def take(self, before: float = inf, deadline: float = inf) -> list[Fact]:
         """Remove and return the oldest facts that can be judged in one call, `JUDGED_TOGETHER` at most.
 
-        These are several facts of the frequent types in `JOINED`, or a single fact of another type.
+        These are several facts of the frequent types in `FREQUENT_FACTS`, or a single fact of another type.
 
         Args:
             before: no fact from this monotonic time or later is taken, so the result may be empty.
@@ -84,7 +84,7 @@ class FactQueue:
                 break
             if number > 0 and at >= deadline and kind is not Received:
                 break
-            if kind not in JOINED:  # a rare fact is taken alone
+            if kind not in FREQUENT_FACTS:  # a rare fact is taken alone
                 if number == 0:
                     number = 1
                 break

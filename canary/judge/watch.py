@@ -30,7 +30,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from canary.config import Config
+from canary.config import Config, Detection
 from canary.events import (
     Acked,
     Alive,
@@ -90,8 +90,8 @@ from canary.judge.users import UserWatch
 from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 
-JOINED = frozenset({Received, Sent, Acked, Alive})
-"""The frequent facts, of which `Watch.observe_all` accepts several in one call."""
+FREQUENT_FACTS = frozenset({Received, Sent, Acked, Alive})
+"""Nearly all facts have these types. `Watch.observe_all` accepts several of them in one call."""
 
 
 class Watch:
@@ -138,8 +138,8 @@ class Watch:
         # With probes, the heartbeats get only a part of the budget of false alarms.
         detection = detection_of_text(config.detection, period_s) if probes else config.detection
         self._shard_of = {canary.name: canary.shard for canary in (*canaries, *remote_senders)}
-        by_shard = _routes_by_shard(routes, self._shard_of)
-        self._shards = tuple(by_shard)
+        routes_by_shard = _routes_by_shard(routes, self._shard_of)
+        self._shards = tuple(routes_by_shard)
         self._shards_with_own_sender = {canary.shard for canary in canaries if canary.sends}
 
         self._ledger = _ledger_of(config, canaries, routes, remote_senders)
@@ -152,29 +152,13 @@ class Watch:
         self._too_few = TooFewNodes(owner)
         self._shard_facts = ShardFacts(config, canaries, self._shard_of, self._listed)
 
-        readable_shards = {shard.name for shard in config.shards if shard.driver.oracles}
-        make_diagnosis = partial(
-            Incidents,
-            region_of=_regions_of_remote_shards(config, canaries, remote_senders),
-            min_nodes={shard.name: shard.min_nodes for shard in config.shards},
-            measuring=Measuring(self._slow_from_s, readable_shards),
-        )
-        self._pager = Pager(
-            config.heartbeat,
-            detection,
-            canaries,
-            by_shard,
-            owner=owner,
-            report=self._report_failure,
-            carried=list(filter(_is_of_heartbeats, owner.failures)),
-            make_diagnosis=make_diagnosis,
-            separates_shards=_has_destination_for_subset(config, self._shards),
-        )
+        self._pager = self._make_pager(config, detection, canaries, remote_senders, routes_by_shard)
+        self._detector = self._pager.detector
         self._text_rows = TextRows(self._pager.diagnosis.guard, owner.failures)
         self._crashes = Crashes(self._pager.timeline)
-        self._detector = self._pager.detector
         self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)
         self._ledger.calls.resume(owner.memory.refusals, wall_offset_s)
+
         # A stall of the agent spoils the heartbeats of a whole deadline, and maybe the only ones of a period.
         spoilt_s = max(slowest.deadline_s, period_s)
         self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s, slowest.deadline_s)
@@ -182,6 +166,33 @@ class Watch:
         self._urls = {str(canary.name): canary.url for canary in (*planned, *remote_senders)}
         self._resumed: list[Finding | Batch] = []
         """The findings of `resume`, which the next `advance` returns."""
+
+    def _make_pager(
+        self,
+        config: Config,
+        detection: Detection,
+        canaries: Sequence[Canary],
+        remote_senders: Sequence[Canary],
+        routes_by_shard: Mapping[str, Sequence[Route]],
+    ) -> Pager:
+        readable_shards = {shard.name for shard in config.shards if shard.driver.oracles}
+        make_diagnosis = partial(
+            Incidents,
+            region_of=_regions_of_remote_shards(config, canaries, remote_senders),
+            min_nodes={shard.name: shard.min_nodes for shard in config.shards},
+            measuring=Measuring(self._slow_from_s, readable_shards),
+        )
+        return Pager(
+            config.heartbeat,
+            detection,
+            canaries,
+            routes_by_shard,
+            owner=self._owner,
+            report=self._report_failure,
+            carried=list(filter(_is_of_heartbeats, self._owner.failures)),
+            make_diagnosis=make_diagnosis,
+            separates_shards=_has_destination_for_subset(config, self._shards),
+        )
 
     @property
     def unsettled(self) -> int:
@@ -222,15 +233,13 @@ class Watch:
         for name, shard in baseline.shards.items():
             if Kind.LATE in self._pager.paging.get(name, ()):
                 shards[name] = shard
-            else:
-                kept = [
-                    known for known in shard.routes if {known.route.sender, known.route.receiver} <= unmoved
-                ]
-                shards[name] = replace(shard, routes=kept)
+                continue
+            kept = [known for known in shard.routes if {known.route.sender, known.route.receiver} <= unmoved]
+            shards[name] = replace(shard, routes=kept)
         self._resumed += self._detector.resume(shards, now)
 
     def close_remote(self) -> None:
-        """Stop expecting heartbeats of other agents at the end of a run, so that `unsettled` can become 0."""
+        """Begin the end of a run. No more heartbeats of other agents are expected, so `unsettled` can be 0."""
         self._remote.close()
         self._meter.stop_remote()
         self._probes.end()
@@ -249,32 +258,35 @@ class Watch:
         return replace(session, deploy=deploy) if deploy else session
 
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
-        """Process one fact, or several of the types in `JOINED`."""
-        fact = facts[-1]  # if there are several, only its type is used, which is then in `JOINED`
+        """Process one fact, or several of the types in `FREQUENT_FACTS`."""
+        if type(facts[-1]) not in FREQUENT_FACTS:
+            return self._observe_rare(facts[-1])
+        findings: list[Finding | Batch] = []
+        if self._remote.is_needed:
+            for fact in facts:
+                findings += self._take_remote(self._remote.observe(fact))
+        findings += self._pass_to_pager(self._ledger.observe_all(facts))
+        if self._blind.awaits_success:
+            for fact in facts:
+                if type(fact) is Acked:
+                    findings += self._blind.observe_attempt(fact)
+        return self._pass_to_meter(findings)
+
+    def _observe_rare(self, fact: Fact) -> list[Finding | Batch]:
         if type(fact) is ProbeFact:
             return [*self._probes.observe_probe(fact)]
         if type(fact) is Tried:
-            call = self._as_failed_if_slow(fact)
-            if call.is_for_alert:  # it only measures the share that an open alert states
-                self._pager.observe(call)
+            fact = self._as_failed_if_slow(fact)
+            if fact.is_for_alert:  # it only measures the share that an open alert states
+                self._pager.observe(fact)
                 return []
-            if self._would_prolong_page(call):
+            if self._would_prolong_page(fact):
                 return []
-            if call is not fact:
-                fact, facts = call, (call,)
-        findings: list[Finding | Batch] = []
-        if self._remote.is_needed:
-            for joined_fact in facts:
-                findings += self._take_remote(self._remote.observe(joined_fact))
-        findings += self._follow(self._ledger.observe_all(facts))
-        if type(fact) in JOINED:  # nearly all facts, which most other parts do not need
-            if self._blind.awaits_success:
-                for joined_fact in facts:
-                    if type(joined_fact) is Acked:
-                        findings += self._blind.observe_attempt(joined_fact)
-            return self._pass_to_meter(findings)
+        findings = self._take_remote(self._remote.observe(fact)) if self._remote.is_needed else []
+        findings += self._pass_to_pager(self._ledger.observe_all((fact,)))
         findings += self._pass_to_other_parts(fact)
-        return [*self._pass_to_meter(findings), *self._probes.observe(fact, findings)]
+        self._pass_to_meter(findings)
+        return [*findings, *self._probes.observe(fact, findings)]
 
     def _pass_to_other_parts(self, fact: Fact) -> Sequence[Finding]:
         """Pass a rare fact, which the ledger has got already, to the parts that need it."""
@@ -313,32 +325,40 @@ class Watch:
         return flat(self.advance_all(now))
 
     def advance_all(self, now: float) -> list[Finding | Batch]:
+        # 1. Decide the heartbeats that are due, and pass on the failures that need not be held any longer.
         findings = self._take_remote(self._remote.advance(now)) if self._remote.is_needed else []
         findings += self._resumed
         self._resumed = []
-        findings += self._follow(self._ledger.advance_all(now))
+        findings += self._pass_to_pager(self._ledger.advance_all(now))
         self._excuse_missing_results(now)
         findings += self._pager.follow(self._users.release(now))
         findings += self._users.advance(now)
         while self._owner.replaced:  # failures of heartbeats that failing accounts now explain
             findings += self._pager.drop(self._owner.replaced.pop(), now)
+
+        # 2. The pager and the watchers of nodes report their failures to `Owner`.
         alarms = self._pager.advance(now)
         for loop in self._crashes.advance(now):
             self._listed.note_crash_loop(loop)
         self._listed.advance(now)
         self._too_few.advance(now)
-        # An incident opens after its alarm, and is resolved before its shard is well again.
+
+        # 3. `Owner` makes incidents of them. Each comes after its alarm, and before its shard is OK again.
         findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
         findings += map(self._text_rows.added_to, self._owner.advance(now))
         findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
         findings += self._blind.advance(now)
+
+        # 4. Count the availability.
         self._pass_to_meter(findings)
         if self._owner.is_ending and not self.unsettled:
             findings += self._meter.finish(now)
         else:
             findings += self._meter.advance(now)
+
+        # 5. Judge the functions. Failing heartbeats may explain their failures, so they need the findings.
         findings += self._probes.advance(now, findings)
-        findings += map(self._text_rows.added_to, self._owner.advance(now))  # the failures of functions
+        findings += map(self._text_rows.added_to, self._owner.advance(now))
         return findings
 
     def _excuse_missing_results(self, now: float) -> None:
@@ -364,11 +384,12 @@ class Watch:
     def _report_failure(self, failure: FailureRecord, news: str) -> None:
         self._owner.report(self._shard_facts.added_to(failure, self._pager.timeline), news)
 
-    def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
+    def _pass_to_pager(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         """Pass findings of the ledger to the pager, except those that `UserWatch` holds back."""
         return self._pager.follow(self._users.sift(findings))
 
     def _slow_from_s(self, shard: str, route: Route) -> float:
+        # `_make_pager` needs this function before the detector exists.
         return self._detector.slow_from_s(shard, route)
 
     def _as_failed_if_slow(self, call: Tried) -> Tried:
@@ -409,11 +430,11 @@ class Watch:
                     # The other agent's clock may be unknown, so the heartbeat may have been sent up to
                     # `UNKNOWN_ERROR_S` earlier. Empty `routes` mean that the present ones apply.
                     routes = self._roster.former_routes(heartbeat.shard, heartbeat.due_at - UNKNOWN_ERROR_S)
-                    findings += [finding, *self._follow(self._ledger.expect_remote(finding, routes))]
+                    findings += [finding, *self._pass_to_pager(self._ledger.expect_remote(finding, routes))]
                 case RemoteAcceptance():
                     self._ledger.date_acceptance(finding.heartbeat, finding.at)
                 case Acked() | Received():
-                    findings += self._follow(self._ledger.observe_all((finding,)))
+                    findings += self._pass_to_pager(self._ledger.observe_all((finding,)))
                 case SearchDue() | Skipped():
                     findings.append(finding)
         return findings

@@ -14,7 +14,7 @@ from canary.judge.batches import Batch, Completed, Deliveries, Expected, Success
 from canary.judge.detector import Detector
 from canary.judge.record.history import RECENT_MAX, TrialHistory
 from canary.judge.record.trial_record import TrialRecord, source_of
-from canary.judge.watch import JOINED, Watch
+from canary.judge.watch import FREQUENT_FACTS, Watch
 from canary.outputs.live import LiveState
 from canary.outputs.metrics.definitions import REACH
 from canary.outputs.metrics.metrics import AgentMetrics, MeasuredValues
@@ -65,7 +65,7 @@ def results(together: bool) -> Counter[Finding]:
         facts = [fact for _, fact in moments]
         random.shuffle(facts)
         facts.sort(key=lambda fact: type(fact) is not Sent)
-        for joined, run in groupby(facts, key=lambda fact: type(fact) in JOINED):
+        for joined, run in groupby(facts, key=lambda fact: type(fact) in FREQUENT_FACTS):
             for those in [list(run)] if joined and together else [[fact] for fact in run]:
                 found.update(flat(watch.observe_all(those)))
         found.update(watch.advance((tick + 1) / 10))
