@@ -22,7 +22,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.config import Config
+from canary.config import Config, Detection, Heartbeats
 from canary.events import (
     UNACCEPTED,
     Acked,
@@ -68,7 +68,7 @@ from canary.judge.probes.translation import FailureTranslation
 from canary.judge.record.measuring.heartbeats import Measuring
 from canary.probe_plan import ProbeGroup
 
-PAUSE_S = 1.0
+EVALUATION_GAP_S = 1.0
 """The shortest time between two evaluations. The detector would ask for ten a second while a probe is under
 way."""
 
@@ -81,9 +81,9 @@ only at that failure."""
 KEPT = 300
 """The number of finished probes and of recent trials that are kept: about half an hour of nine routes."""
 
-OVERDUE_S = 1.0
-"""A result counts as overdue this long after its probe was due. If the receiver's session ends after that,
-the function may have failed first. So the lost session excuses the route only as long as a node may drain."""
+AWAITED_S = 1.0
+"""If a receiver loses its session so long after a probe was due, and still has no result, the function may
+have failed first. The lost session then excuses the route only as long as a node may drain."""
 
 GATHER_S = 1.5
 """A new incident waits this long for further functions. A round's probes fail within about a second."""
@@ -106,17 +106,8 @@ class FunctionWatch:
         owner: Owner,
         health: TextHealth,
     ) -> None:
-        function = group.function
         detection = detection_of_function(config.detection, group, len(groups))
-        # A probe is overdue only at its deadline, because a function may take seconds where a message takes
-        # milliseconds.
-        timing = dataclasses.replace(
-            config.heartbeat,
-            period_s=function.period_s,
-            deadline_s=function.deadline_s,
-            pause_allowance_s=function.deadline_s,
-            shard_timings=(),
-        )
+        timing = _timing_of(config, group)
         self._group, self._owner, self._health = group, owner, health
         self._ledger = Ledger(
             group.canaries,
@@ -127,21 +118,27 @@ class FunctionWatch:
             kept=KEPT,
         )
         self._results = Results(group, owner.wall_offset_s)
-        self._results.has_worked = function.name in owner.memory.functions.get(group.shard, ())
+        self._results.has_worked = group.function.name in owner.memory.functions.get(group.shard, ())
         self._causes = OtherCauses(group, health, detection.session_down_s)
         self._excuses = Excuses(group, self._causes, detection.session_down_s, is_brief)
         self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()
-        """The open probes whose receiver has lost its session while their result was overdue."""
+        """The open probes whose receiver has lost its session after waiting `AWAITED_S` for the result."""
         self._translation = FailureTranslation(group, owner)
         groups_of_shard = [peer for peer in groups if peer.shard == group.shard]
         self._gather_s = GATHER_S if len(groups_of_shard) > 1 else 0.0
-        self._pager = Pager(
+        self._pager = self._make_pager(config, timing, detection)
+        self._advanced_at = -inf
+        self._last_stall = Stalled(-inf, 0.0)  # none yet
+
+    def _make_pager(self, config: Config, timing: Heartbeats, detection: Detection) -> Pager:
+        group = self._group
+        pager = Pager(
             timing,
             detection,
             group.canaries,
             {group.shard: group.routes},
-            owner=owner,
+            owner=self._owner,
             report=self._report,
             carried=self._translation.carried,
             weights=PROBE_WEIGHTS,
@@ -151,13 +148,12 @@ class FunctionWatch:
                 has_extra_trials=self._pace.can_prove,
                 min_nodes={group.shard: config.shard(group.shard).min_nodes},
                 measuring=Measuring(is_of_probes=True),
-                fleet_timeline=health.timeline,
+                fleet_timeline=self._health.timeline,
             ),
         )
         # Extra probes are much closer together than the period, and each refused one must count.
-        self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
-        self._advanced_at = -inf
-        self._last_stall = Stalled(-inf, 0.0)
+        pager.detector.divide_sends(min(REFUSED_S, group.function.period_s))
+        return pager
 
     def observe(self, fact: ProbeFact | Attached | Stalled) -> None:
         """Process a fact of this group's probes, a new session of the shard's canaries, or a stall.
@@ -167,13 +163,13 @@ class FunctionWatch:
         if isinstance(fact, ProbeFact):
             self._observe_probe(fact)
         elif isinstance(fact, Attached):
-            # The function's own users report their sessions only with their next probe, which may be many
-            # minutes away.
+            # Take the node's build from this canary. The function's own users report it only with their next
+            # probe, which may be many minutes away.
             for user in self._results.users_on(fact.node):
                 self._pager.timeline.builds.note_build(replace(fact, canary=user))
         else:
             self._last_stall = fact
-            self._record(fact)
+            self._pass_fact(fact)
 
     def advance(self, now: float) -> list[Probed | ProbesDue]:
         """Report the failures, and return the results and the extra probes that are due."""
@@ -186,7 +182,7 @@ class FunctionWatch:
             # already.
             self._pager.detector.restart_measurement(self._group.shard)
         self._pager.follow([*self._excuses.release(now)])
-        self._follow(self._ledger.advance_all(now))
+        self._pass_findings(self._ledger.advance_all(now))
         results = self._report_results(now)
         self._pager.advance(now)
         has_incident = bool(self._pager.paging)
@@ -197,7 +193,7 @@ class FunctionWatch:
         if not self._has_advanced:
             return -inf
         deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
-        evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + PAUSE_S)
+        evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + EVALUATION_GAP_S)
         return min(evaluate_at, self._pace.due_at, self._excuses.due_at, self._results.due_at)
 
     @property
@@ -223,11 +219,7 @@ class FunctionWatch:
 
         A failure during a restart counts here: further probes show whether it lasts.
         """
-        unexplained = set()
-        for observation in result.observations:
-            route = route_of(result, observation)
-            if observation.failed and not self._causes.is_explained(route, result.due_at):
-                unexplained.add(observation.failed)
+        unexplained = self._unexplained_failures(result)
         if not unexplained:
             return ProbeState.FAILED if result.id in self._interrupted else ProbeState.CLEAR
         has_main_call_failed = not unexplained.isdisjoint(UNACCEPTED)
@@ -235,8 +227,16 @@ class FunctionWatch:
             return ProbeState.REFUSED
         return ProbeState.FAILED
 
+    def _unexplained_failures(self, result: Probed) -> set[Kind]:
+        unexplained = set()
+        for observation in result.observations:
+            route = route_of(result, observation)
+            if observation.failed and not self._causes.is_explained(route, result.due_at):
+                unexplained.add(observation.failed)
+        return unexplained
+
     def _observe_probe(self, wrapped: ProbeFact) -> None:
-        """Pass a fact to the ledger, or void its probe if the fact shows nothing about the function."""
+        """Pass a fact to the ledger and to the record of its probe."""
         probe_id, fact = wrapped.probe, wrapped.fact
         match fact:
             case ProbeStep():
@@ -249,26 +249,17 @@ class FunctionWatch:
                 self._void(probe_id, fact.at, fact.reason, fact.cause)
             case Excused():
                 self._observe_excuse(probe_id, fact)
-            case Refused() if fact.excused or self._was_never_switched_on(probe_id):
-                # With `excused`, the chat has refused the user and not the call.
-                self._void(probe_id, fact.at, fact.reason, fact.cause)
-            case Refused() | Unanswered() if fact.at < self._last_stall.at + AFTER_STALL_S:
-                self._void(probe_id, fact.at, self._last_stall.reason)
-            case Unanswered(bug=True):
-                # A bug in a probe does not make the agent `blind`. It leaves the probe without a result, and
-                # if it lasts, the function gets the alarm `unmeasured`.
-                self._void(probe_id, fact.at, fact.reason)
+            case Refused() | Unanswered():
+                self._observe_failed_call(probe_id, fact)
             case Detached():
                 # The alarm `unmeasured` counts periods by the ledger's findings about sessions, and the
                 # ledger makes none after a `bug`.
-                self._record(replace(fact, bug=False))
+                self._pass_fact(replace(fact, bug=False))
             case Attached():
                 self._results.note_session(fact)
-                self._record(fact)
-            case Refused() | Unanswered():
-                self._observe_failed_call(probe_id, fact)
+                self._pass_fact(fact)
             case Acked() | Alive() | Received():
-                self._record(fact)
+                self._pass_fact(fact)
 
     def _was_never_switched_on(self, probe_id: HeartbeatId) -> bool:
         """Return True if this probe has found the function switched off, and it has never worked."""
@@ -279,27 +270,41 @@ class FunctionWatch:
         probe = self._results.begin(wrapped.probe, sender, sent.heartbeat.due_at, wrapped.receivers)
         if wrapped.is_short:
             self._pace.short_form.begin(wrapped.probe)
-        self._record(sent)
+        self._pass_fact(sent)
         self._pace.note_sent(sender, sent.at)
         # The ledger expects a heartbeat on all routes of its sender, but a probe may address only some of
         # them.
         unaddressed = {user.name for user in self._group.canaries} - probe.members.keys()
-        self._follow(self._ledger.excuse(wrapped.probe, unaddressed, sent.at, "not addressed"))
+        self._pass_findings(self._ledger.excuse(wrapped.probe, unaddressed, sent.at, "not addressed"))
 
     def _observe_failed_call(self, probe_id: HeartbeatId, failure: Refused | Unanswered) -> None:
+        """Count a failed call, or void its probe if the failure shows nothing about the function."""
+        if isinstance(failure, Refused) and (failure.excused or self._was_never_switched_on(probe_id)):
+            # With `excused`, the chat has refused the user and not the call.
+            self._void(probe_id, failure.at, failure.reason, failure.cause)
+        elif failure.at < self._last_stall.at + AFTER_STALL_S:
+            self._void(probe_id, failure.at, self._last_stall.reason)
+        elif isinstance(failure, Unanswered) and failure.bug:
+            # A bug in a probe does not make the agent `blind`. It leaves the probe without a result, and if
+            # it lasts, the function gets the alarm `unmeasured`.
+            self._void(probe_id, failure.at, failure.reason)
+        else:
+            self._count_failed_call(probe_id, failure)
+
+    def _count_failed_call(self, probe_id: HeartbeatId, failure: Refused | Unanswered) -> None:
         if probe := self._results.open.get(probe_id):
             probe.code = failure.code
             for step in filter(is_failed_call, probe.steps):
                 self._excuses.note_failed_call(probe_id, step.canary)
-        self._record(failure)
+        self._pass_fact(failure)
 
     def _observe_excuse(self, probe_id: HeartbeatId, excused: Excused) -> None:
         """Process the fleet's report that one user cannot see the result of a probe."""
         probe = self._results.open.get(probe_id)
         if probe is None:
             return
-        was_overdue = excused.at >= probe.due_at + OVERDUE_S
-        if excused.cause is Excuse.RESTART and was_overdue:
+        may_have_failed_first = excused.at >= probe.due_at + AWAITED_S
+        if excused.cause is Excuse.RESTART and may_have_failed_first:
             self._interrupted.add(probe_id)
             route = Route(CanaryName(probe.sender.canary), excused.receiver)
             if not self._excuses.try_excuse_lost_session(route, probe.due_at):
@@ -307,7 +312,7 @@ class FunctionWatch:
         # A probe with an outsider tests that the outsider gets nothing. Without that user it proves nothing.
         users = list(probe.users) if excused.receiver in probe.outsiders else [excused.receiver]
         probe.excuse(users, excused.at, excused.reason, excused.cause)
-        self._follow(self._ledger.excuse(probe_id, users, excused.at, excused.reason))
+        self._pass_findings(self._ledger.excuse(probe_id, users, excused.at, excused.reason))
 
     def _observe_step(self, probe_id: HeartbeatId, step: ProbeStep) -> None:
         if step.is_slow and step.began_at < self._last_stall.at:
@@ -333,7 +338,7 @@ class FunctionWatch:
         # The chat has accepted the message, and refuses a later call, such as the search for it. No `Refused`
         # follows.
         if self._results.has_worked:
-            self._follow([self._refusal(probe_id, probe, step)])
+            self._pass_findings([self._refusal(probe_id, probe, step)])
         self._void(probe_id, step.at, step.error)
 
     def _refusal(self, probe_id: HeartbeatId, probe: OpenProbe, step: ProbeStep) -> Trial:
@@ -350,22 +355,38 @@ class FunctionWatch:
         """
         if probe := self._results.open.get(probe_id):
             probe.excuse(probe.users, at, reason, cause)
-        self._record(Refused(probe_id, at, reason, excused=True))
+        self._pass_fact(Refused(probe_id, at, reason, excused=True))
 
-    def _record(self, fact: Fact) -> None:
-        self._follow(self._ledger.observe_all((fact,)))
+    def _pass_fact(self, fact: Fact) -> None:
+        """Pass a fact to the ledger and to the pager."""
+        self._pass_findings(self._ledger.observe_all((fact,)))
         self._pager.observe(fact)
 
-    def _follow(self, findings: Iterable[Finding | Batch]) -> None:
+    def _pass_findings(self, findings: Iterable[Finding | Batch]) -> None:
         """Pass findings of the ledger through `Results` and `Excuses` to the pager."""
-        # The results get the findings first: they show a failure also if it is excused and does not page.
-        # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
+        # `Results` comes first, because the outputs also show a failure that is excused and does not page.
         addressed = self._results.observe(flat(findings))
-        # Some extra probes leave out a long wait, which the failure may need. They count only once one has
-        # failed.
+        # Short probes leave out a long wait, without which the failure may not show. So they count only once
+        # one of them has failed.
         uncounted = self._pace.short_form.uncounted
         counted = (finding for finding in addressed if probe_of(finding) not in uncounted)
+        # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
         self._pager.follow(list(self._excuses.filter(counted)))
 
     def _report(self, failure: FailureRecord, news: str) -> None:
-        self._owner.report(self._translation.for_owner(failure), news, self._advanced_at + self._gather_s)
+        opens_at = self._advanced_at + self._gather_s
+        self._owner.report(self._translation.for_owner(failure), news, opens_at)
+
+
+def _timing_of(config: Config, group: ProbeGroup) -> Heartbeats:
+    """Return the settings of heartbeats, with the period and the deadline of the group's function."""
+    function = group.function
+    return dataclasses.replace(
+        config.heartbeat,
+        period_s=function.period_s,
+        deadline_s=function.deadline_s,
+        # The ledger reports a probe as overdue only at its deadline, because a function may take seconds
+        # where a message takes milliseconds.
+        pause_allowance_s=function.deadline_s,
+        shard_timings=(),
+    )
