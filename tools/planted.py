@@ -294,14 +294,14 @@ BUGS = (
     ),
     Bug(
         "cause: the advice is to roll back the good build",
-        "outputs/briefing/changes",
+        "outputs/briefing/suspect_changes",
         "fromkeys(deploy.build for deploy in deploys if",
         "fromkeys(deploy.was for deploy in deploys if",
         play="bad_deploy",
     ),
     Bug(
         "cause: the advice is to roll back the build that has repaired the chat",
-        "outputs/briefing/changes",
+        "outputs/briefing/suspect_changes",
         "if deploy.was in faulty}",
         "if not faulty}",
         play="failure_after_a_repair",

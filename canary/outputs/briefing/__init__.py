@@ -10,7 +10,8 @@ rows.py         the words of the rows: connect, send, receive, history, and fail
 headline.py     the first line of an incident that is failing, recovering or resolved. row_symptoms.py
                 words what users suffer, and headline_times.py since when
 place_words.py  the fixed forms for a `Place`, which `canary/judge/place/` decides
-changes.py      the deploys that came before, the builds that they make suspect, and how it ended
+changes.py      the words for the deploys that came before, and for how it ended. suspect_changes.py decides
+                which builds are suspect
 next_step.py    the table that chooses the `Advice`, with step_conditions.py. advice.py has its types, and
                 advice_words.py its words
 updates.py      what has changed since the last message

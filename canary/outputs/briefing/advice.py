@@ -11,7 +11,7 @@ from canary.events import ErrorClass, Kind, NodeCoverage, ResultRow, Topology, U
 from canary.events.heartbeats import Word
 from canary.functions import TEXT
 from canary.judge.place.place import Place
-from canary.outputs.briefing.changes import Suspects
+from canary.outputs.briefing.suspect_changes import Suspects
 
 NEW_NODES = "the new nodes"
 """The name in an advice for the nodes of a rollout."""

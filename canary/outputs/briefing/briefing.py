@@ -41,13 +41,14 @@ from canary.judge.place.suspects import described_parts
 from canary.judge.record.results.leading import leading_row
 from canary.outputs.briefing.advice import Advice, Findings
 from canary.outputs.briefing.advice_words import advice_text
-from canary.outputs.briefing.changes import changed_text, ending_text, suspects_of
+from canary.outputs.briefing.changes import changed_text, ending_text
 from canary.outputs.briefing.figures import incident_leading_row, result_rows
 from canary.outputs.briefing.headline import failure_clause, headline
 from canary.outputs.briefing.next_step import advice_for
 from canary.outputs.briefing.place_words import place_text
 from canary.outputs.briefing.row_symptoms import further_failures_text, rows_symptom
 from canary.outputs.briefing.rows import BriefingRow, Lookups, briefing_rows, function_row_name, incident_rows
+from canary.outputs.briefing.suspect_changes import suspects_of
 from canary.outputs.briefing.wordings import names_text, sentences
 from canary.outputs.text import quoted
 

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from canary.events import ErrorClass, Kind, NodeRollout, Unobserved
 from canary.outputs.briefing import step_conditions as conditions
 from canary.outputs.briefing.advice import NEW_NODES, Advice, Findings, Remedy
-from canary.outputs.briefing.changes import Suspects
 from canary.outputs.briefing.step_conditions import Names
+from canary.outputs.briefing.suspect_changes import Suspects
 from canary.outputs.briefing.wordings import ERRORS
 
 _AT_NODES = frozenset({Remedy.TAKE_OUT, Remedy.READ_LOGS, Remedy.CHECK_LOST_NODE})
@@ -168,7 +168,7 @@ def advice_for(findings: Findings) -> Advice | None:
     for step in STEPS:
         names = step.names(findings) if step.applies(findings) else None
         if names is not None:
-            to_build = findings.suspects.before if step.action is Remedy.ROLL_BACK else ""
+            to_build = findings.suspects.return_to if step.action is Remedy.ROLL_BACK else ""
             return Advice(step.action, tuple(names), to_build)
     return None
 

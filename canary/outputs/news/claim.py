@@ -13,8 +13,8 @@ from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import is_down
 from canary.judge.record.results.rows import ACTIVITIES
 from canary.outputs.briefing.briefing import findings_of
-from canary.outputs.briefing.changes import Suspects
 from canary.outputs.briefing.figures import result_rows
+from canary.outputs.briefing.suspect_changes import Suspects
 
 
 class Claim(Struct, frozen=True, kw_only=True):
