@@ -19,7 +19,7 @@ accounts that fail in a shard are one incident.
     report.py     their failure, for the incident
     canaries.py   the account of each canary
     visits.py     the spare users, and the next visit
-    shard.py      joins these, and concludes from each failure and each visit
+    shard.py      joins these, and concludes from each failure. visit_results.py concludes from each visit
     watch.py      all shards
 """
 

@@ -5,8 +5,8 @@ is a *suspect*. Its *cross-check* alternates its visits with those of a *control
 A *survey* visits all *spare users*: the accounts that are no canary's own. A *sign* is a failure that an
 account can explain, such as a refused send.
 
-`ShardUsers` holds back the failures of canaries that an account may explain (`sift`, `release`), and
-concludes from the results of visits whether it does (`observe`).
+`ShardUsers` holds back the failures of canaries that an account may explain (`sift`, `release`), until
+`VisitResults` has concluded whether it does.
 
 For example, the account of the canary c1 is suspended:
 
@@ -24,12 +24,11 @@ from math import inf
 from canary.config import Heartbeats
 from canary.events import Attached, Canary, CanaryName, Detached, Finding, Outcome, SentAs, Stalled, Visited
 from canary.judge.batches import Deliveries
-from canary.judge.incident.error_texts import plain_words
 from canary.judge.users.canaries import CanaryAccounts
-from canary.judge.users.failed import lacks_session
 from canary.judge.users.holding import OF_ACCOUNTS, Failure, HeldFailures, Sign, Signs, excused
 from canary.judge.users.report import AccountsReport
-from canary.judge.users.suspects import Suspect, SuspectAccounts
+from canary.judge.users.suspects import SuspectAccounts
+from canary.judge.users.visit_results import VisitResults
 from canary.judge.users.visits import SpareRotation, VisitSchedule, is_balanced
 from canary.plan import VISIT_ROUND_S
 
@@ -76,18 +75,17 @@ class ShardUsers:
         self._canaries = CanaryAccounts(canaries, heartbeats, failed)
         self._spares = SpareRotation(spares, self._canaries, self._suspects, failed)
         self._visits = VisitSchedule(self._canaries, self._spares, self._suspects, failed, self._period_s)
-        self._stalled_at = -inf
-        """When the agent's last stall ended."""
+        self._results = VisitResults(self._canaries, self._spares, self._suspects, failed, self._visits)
         self._first_failed_at = inf
         """When this run first had an account that has failed."""
 
     def observe(self, event: Deliveries | Outcome | Visited | SentAs | Stalled | Detached) -> None:
         if isinstance(event, Visited):
-            self._note_visit(event)
+            self._results.note_visit(event)
         elif isinstance(event, Detached):
             self._canaries[event.canary].has_session = False
         elif isinstance(event, Stalled):
-            self._stalled_at = event.at
+            self._results.stalled_at = event.at
         else:
             self._signs.observe(event)
 
@@ -98,18 +96,13 @@ class ShardUsers:
         if (visitor := self._signs.visitor_of(failure)) is not None:
             return self._sift_heartbeat_of(visitor, failure)
         ends = (failure.route.sender, failure.route.receiver)
-        states = [self._canaries[name] for name in ends if name in self._canaries]
-        if any(self._canaries.is_excused(state, failure.due_at) for state in states):
+        accounts = [self._canaries[name] for name in ends if name in self._canaries]
+        if any(self._canaries.is_excused(account, failure.due_at) for account in accounts):
             return excused(failure)
-        # Only the first sign counts, and the sender comes first. If a heartbeat has reached no receiver, the
-        # sender's account is suspected, and not those of all receivers.
-        for sign in self._signs.signs_in(failure):
-            if sign.canary in self._canaries:
-                self._note_sign(sign, failure)
-                break
-        for state in states:
-            if state.is_holding:
-                self._held.add(state.user, failure)
+        self._note_first_sign(failure)
+        for account in accounts:
+            if account.is_holding:
+                self._held.add(account.user, failure)
                 return ()
         return (self._count_against_shard(failure),)
 
@@ -125,43 +118,53 @@ class ShardUsers:
     def _count_against_shard(self, failure: Failure) -> Failure:
         """Return the failure unchanged, and note it at its canary.
 
-        A visit at that canary may now fail with any account. So `_conclude` takes it as no evidence.
+        A visit at that canary may now fail with any account. So `VisitResults` takes it as no evidence.
         """
         # The route of a send or a session has the same canary at both ends.
-        state = self._canaries.get(failure.route.receiver)
+        account = self._canaries.get(failure.route.receiver)
         is_tested_by_visits = isinstance(failure, Outcome) or failure.aspect in OF_ACCOUNTS
-        if state is not None and is_tested_by_visits:
-            state.blamed_at = max(state.blamed_at, failure.at)
+        if account is not None and is_tested_by_visits:
+            account.blamed_at = max(account.blamed_at, failure.at)
         return failure
+
+    def _note_first_sign(self, failure: Failure) -> None:
+        # The sender's sign comes first. So if a heartbeat has reached no receiver, the sender's account is
+        # suspected, and not those of all receivers.
+        for sign in self._signs.signs_in(failure):
+            if sign.canary in self._canaries:
+                self._note_sign(sign, failure)
+                return
 
     def _note_sign(self, sign: Sign, failure: Failure) -> None:
         """Suspect the account of a canary that has failed. A canary that was healthy holds its failures."""
-        state, at = self._canaries[sign.canary], failure.at
-        was_healthy = at > state.failed_at + HEALTHY_AFTER_S
-        is_recheck_due = at >= state.suspected_at + RECHECK_S
-        state.failed_at = at
+        account, at = self._canaries[sign.canary], failure.at
+        was_healthy = at > account.failed_at + HEALTHY_AFTER_S
+        is_recheck_due = at >= account.suspected_at + RECHECK_S
+        account.failed_at = at
         if self._spares.names and (was_healthy or is_recheck_due):
-            self._suspects.add(state.user, state.canary.name, failure.due_at, sign.is_of_sending)
-            state.suspected_at = at
+            self._suspects.add(account.user, account.canary.name, failure.due_at, sign.is_of_sending)
+            account.suspected_at = at
             if was_healthy:
-                state.is_holding = True
+                account.is_holding = True
         if self._canaries.do_all_members_fail(at):  # then the page must not wait for a cross-check
             self._stop_all_holding()
 
     def _stop_all_holding(self) -> None:
-        for state in self._canaries.values():
-            state.is_holding = False
+        for account in self._canaries.values():
+            account.is_holding = False
 
     def _is_under_test(self, user: CanaryName) -> bool:
         return self._visits.is_visiting(user) or user in self._suspects
 
     def release(self, now: float) -> list[Failure]:
-        """Return the failures that need not wait any longer, as they count now."""
+        """Return the failures that are no longer held: excused if their account fails, else unchanged."""
+        # A canary stops holding its failures when its cross-check is over, or takes too long.
         hold_s = HOLD_S + HOLD_PERIODS * self._period_s
-        for state in self._canaries.values():
-            if state.user not in self._suspects or now >= state.suspected_at + hold_s:
-                state.is_holding = False
-        holding_users = {state.user for state in self._canaries.values() if state.is_holding}
+        for account in self._canaries.values():
+            if account.user not in self._suspects or now >= account.suspected_at + hold_s:
+                account.is_holding = False
+
+        holding_users = {account.user for account in self._canaries.values() if account.is_holding}
         users_of_canaries = self._canaries.users()
         released = list[Failure]()
         for user in list(self._held):
@@ -173,7 +176,7 @@ class ShardUsers:
                 released += map(self._count_against_shard, self._held.take(user))
         return released
 
-    # --- results --------------------------------------------------------------------------------------------
+    # --- other input ----------------------------------------------------------------------------------------
 
     def note_session(self, session: Attached) -> None:
         self._canaries.note_session(session)
@@ -185,70 +188,6 @@ class ShardUsers:
             self._failed.note_failure(visit, visit.at)
         else:
             self._failed.note_success(visit.user, visit.at)
-
-    def _note_visit(self, visit: Visited) -> None:
-        requested, is_control = self._visits.running, self._visits.is_control
-        if requested is None or visit.user != requested.user:
-            return  # `drop_lost` has given it up
-        self._visits.end(visit.at)
-        if visit.has_failed and visit.began_at <= self._stalled_at:
-            return  # the agent's own stall may be the cause
-        is_send_untested = requested.sends and visit.can_send is None
-        is_conclusive = visit.is_judged and not is_send_untested
-        works = is_conclusive and not visit.has_failed
-        self._spares.note_visit(visit, works, is_control)
-        if is_control:
-            self._suspects.note_control(works)
-            return
-        if visit.user in self._failed.users:
-            self._visits.note_retry(visit, works)
-        self._conclude(visit, works)
-
-    def _conclude(self, visit: Visited, works: bool) -> None:
-        """Decide what a visit shows about its account. A visit may neither work nor fail."""
-        user = visit.user
-        if works:
-            self._clear(user, visit.at)
-        elif not visit.has_failed:  # it has proved nothing
-            self._suspects.drop(user)
-        elif self._failed.explains(visit):
-            self._suspects.drop(user)
-            if self._canaries[visit.canary].has_session:  # else the error is that of a node which is down
-                self._failed.note_failure(visit, visit.began_at)
-        elif self._canaries.is_blamed_lately(visit.canary, visit.began_at):
-            self._suspects.note_unclear(user)  # the host fails too, so its node may be the cause
-        elif suspect := self._suspects.note_failure(visit, self._fails_like_others(visit)):
-            self._declare_failed(suspect, visit)
-
-    def _fails_like_others(self, visit: Visited) -> bool:
-        """Return True if a failed account has the same error, so that fewer failed visits are proof enough.
-
-        With another error, so few visits in a row may just have met a rolling deploy.
-        """
-        words = plain_words(visit.error)
-        return any(plain_words(user.error) == words for user in self._failed.users.values())
-
-    def _clear(self, user: CanaryName, at: float) -> None:
-        """Record that an account works. If it had failed a visit at a healthy node, count that as a fluke."""
-        self._failed.note_success(user, at)
-        suspect = self._suspects.drop(user)
-        if suspect is None or not suspect.failures:
-            return
-        last = suspect.failures[-1]
-        # If the host failed at that time too, its node explains the visit, and it was no fluke. Behind a load
-        # balancer, the host's state shows nothing about the visitor's node, so it always counts as one.
-        if self._suspects.is_balanced or not self._canaries.has_failed_lately(last.canary, last.began_at):
-            self._suspects.note_fluke(at)
-
-    def _declare_failed(self, suspect: Suspect, visit: Visited) -> None:
-        if not self._failed.users:
-            self._spares.begin_survey(suspect.since_at, visit.at)
-        # If some of its visits got a session, the account can connect. The visits without one have then met a
-        # failing node, and do not describe the account.
-        with_session = [failure for failure in suspect.failures if not lacks_session(failure)]
-        for failure in with_session or suspect.failures:
-            user = self._failed.note_failure(failure, suspect.since_at)
-            user.hosts.update(suspect.hosts)
 
     def survey_unless_recent(self, now: float) -> None:
         """Begin a survey, unless one has begun within the last `VISIT_ROUND_S`."""
@@ -262,7 +201,7 @@ class ShardUsers:
         findings = list[Finding]()
         self._visits.drop_lost(now)
         if self._failed.users:
-            self._drop_untested(now)
+            self._expire_untested(now)
             findings += self._canaries.give_spares(self._spares.best, now)
             # A new incident opens once no account is left to check, so that its first alert names them all.
             is_surveyed = not self._spares.unsurveyed and self._suspects.first is None
@@ -273,7 +212,7 @@ class ShardUsers:
             findings.append(visit)
         return findings
 
-    def _drop_untested(self, now: float) -> None:
+    def _expire_untested(self, now: float) -> None:
         """End the failure of the accounts that get no visits, after `UNTESTED_S`.
 
         An incident from an earlier run has old failures. Its accounts get the whole time in this run.

@@ -2,8 +2,8 @@
 
 Heartbeats cannot show that, because each canary has one account and one node at a time. So the account is
 tried through other nodes, and other accounts through the same ones. Each try is a *visit*: a short session at
-the address of a canary, its *host*. `VisitSchedule` chooses the visits, and `ShardUsers` passes their results
-to `SuspectAccounts`.
+the address of a canary, its *host*. `VisitSchedule` chooses the visits, and `VisitResults` passes their
+results to `SuspectAccounts`.
 
 For example, user-7 fails at n1. A *control*, an account that has worked before, then visits n1 and works.
 user-7 fails at n2, the control works at n2, and so on. After enough such failures in a row, user-7 has
