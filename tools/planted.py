@@ -89,8 +89,8 @@ BUGS = (
         "excused heartbeats count as proof that the failure is over",
         "judge/incident/ending/undelivered_end",
         "                if heartbeat.missed or heartbeat.arrived:\n"
-        "                    self.recovery.bet(heartbeat.missed)\n",
-        "                self.recovery.bet(heartbeat.missed)\n",
+        "                    self.recovery.add_result(heartbeat.missed)\n",
+        "                self.recovery.add_result(heartbeat.missed)\n",
     ),
     Bug(
         "every archive lookup finds every heartbeat",

@@ -847,6 +847,12 @@ MEMBERS: dict[str, dict[str, str]] = {
         "Incident.pages_again_after": "canary._released.events.pages_again_after",
         "Incident.phase": "canary._released.events.phase",
     },
+    "canary.judge.incident.ending.recovery": {
+        "Recovery.bet": "add_result",
+        "Recovery.fail": "restart_quiet_time",
+        "Recovery.lossy": "rate_to_refute",
+        "Recovery.quiet_s": "quiet_s_if_over",
+    },
     "canary.judge.incident.incidents": {"FailureChanged.incident": "canary._released.events.incident"},
     "canary.judge.incident.symptom": {
         "Symptom.fails_in": "canary._released.judge.fails_in",

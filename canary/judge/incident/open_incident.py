@@ -246,7 +246,7 @@ class OpenIncident:
     def forget_successes(self) -> None:
         """Let the recovery begin again, because the trials so far were not made where it has failed."""
         for ending in self._symptoms.endings.values():
-            ending.recovery.restart()
+            ending.recovery.forget_clean_trials()
 
     def await_sessions(self, absent: Collection[CanaryName]) -> None:
         """Let the recovery of lost sessions begin again while a canary that has failed is `absent`.
@@ -255,7 +255,7 @@ class OpenIncident:
         """
         symptom = self.symptoms.get(Kind.DETACHED)
         if symptom and any(route.receiver in absent for route in symptom.affected):
-            self._symptoms.endings[Kind.DETACHED].recovery.restart()
+            self._symptoms.endings[Kind.DETACHED].recovery.forget_clean_trials()
 
     def follow_course(self, now: float, gone_builds: tuple[str, ...], doubts: Doubts) -> None:
         """Update the last failure and the phase. `gone_builds` are suspected builds that no node runs now."""

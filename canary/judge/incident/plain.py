@@ -65,10 +65,10 @@ class _PlainSymptom:
         if has_failed is None or is_elsewhere:
             return
         if has_failed or event.due_at != self._counted_at:  # the arrivals of one heartbeat count once
-            self.recovery.bet(has_failed)
+            self.recovery.add_result(has_failed)
         self._counted_at = event.due_at
         if has_failed:
-            self.recovery.fail(event.due_at)
+            self.recovery.restart_quiet_time(event.due_at)
             self.last_at = max(self.last_at, event.due_at)
 
     def _place(self, route: Route) -> Route | str:
@@ -170,7 +170,7 @@ class PlainFailures:
             recorded_wall = failure.last_failure_wall or failure.counted_wall
             last_wall = max(recorded_wall, *(symptom.last_at + self._wall_offset_s for symptom in symptoms))
             present = replace(failure, last_failure_wall=last_wall)
-            are_over = [symptom.recovery.quiet_s(now, hold_s) is not None for symptom in symptoms]
+            are_over = [symptom.recovery.quiet_s_if_over(now, hold_s) is not None for symptom in symptoms]
             if all(are_over):
                 yield (
                     as_resolved(present, now + self._wall_offset_s),

@@ -259,7 +259,7 @@ class Symptom:
         It is over if no trial has failed for `hold_s` seconds, and enough trials were clean; see `Recovery`.
         Only the affected routes count. Heartbeats that could not be judged prove nothing.
         """
-        quiet_s = self.end.quiet_s(now, hold_s)
+        quiet_s = self.end.quiet_s_if_over(now, hold_s)
         if quiet_s is None:
             return None
         if self.alarm is Kind.UNDELIVERED:
@@ -269,7 +269,9 @@ class Symptom:
         reason = f"nothing {failed} on {len(self.affected)} routes for {quiet_s:.0f} s"
         reason += f"; {self.end.recovery.clean} clean {noun}"
         if self.end.recovery.is_refuted:
-            reason += f" refute a loss of {self.end.recovery.lossy:.1%} by {ODDS_TO_RESOLVE:.0f} to 1"
+            reason += (
+                f" refute a loss of {self.end.recovery.rate_to_refute:.1%} by {ODDS_TO_RESOLVE:.0f} to 1"
+            )
         return reason
 
     # --- what an alert quotes

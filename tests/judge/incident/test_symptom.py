@@ -55,8 +55,8 @@ def recovery(loss: float, strict: bool = True) -> Recovery:
 def clean(one: Recovery, now: float) -> int:
     """Add good trials until the failure is over, and return their number."""
     for number in range(1, 10_000):
-        one.bet(failed=False)
-        if one.quiet_s(now, HOLD_S) is not None:
+        one.add_result(failed=False)
+        if one.quiet_s_if_over(now, HOLD_S) is not None:
             return number
     raise AssertionError
 
@@ -76,32 +76,32 @@ def test_a_failure_is_not_over_before_the_hold_time_regardless_of_the_good_trial
     one = recovery(0.9)
     needed = clean(recovery(0.9), 100.0 + HOLD_S)
     for _ in range(needed):
-        one.bet(failed=False)
-    assert one.quiet_s(100.0 + HOLD_S - 0.01, HOLD_S) is None
-    assert one.quiet_s(100.0 + HOLD_S, HOLD_S) == HOLD_S
+        one.add_result(failed=False)
+    assert one.quiet_s_if_over(100.0 + HOLD_S - 0.01, HOLD_S) is None
+    assert one.quiet_s_if_over(100.0 + HOLD_S, HOLD_S) == HOLD_S
 
 
 def test_a_failed_trial_resets_the_evidence_and_the_quiet_time():
     one = recovery(0.9)
     clean(one, 100.0 + HOLD_S)
-    one.bet(failed=True)
-    one.fail(205.0)
-    assert (one.clean, one.quiet_s(300.0, HOLD_S)) == (0, None)
+    one.add_result(failed=True)
+    one.restart_quiet_time(205.0)
+    assert (one.clean, one.quiet_s_if_over(300.0, HOLD_S)) == (0, None)
     clean(one, 300.0)
-    assert one.quiet_s(214.0, HOLD_S) is None
+    assert one.quiet_s_if_over(214.0, HOLD_S) is None
 
 
 def test_without_strict_only_several_failed_trials_reset_the_quiet_time():
     one = recovery(0.9, strict=False)
     clean(one, 100.0 + HOLD_S)
-    one.bet(failed=True)
-    one.fail(115.0)
+    one.add_result(failed=True)
+    one.restart_quiet_time(115.0)
     assert clean(one, 120.0) < 28
     for _ in range(3):
-        one.bet(failed=True)
-        one.fail(212.0)
+        one.add_result(failed=True)
+        one.restart_quiet_time(212.0)
     clean(one, 213.0 + HOLD_S)
-    assert one.quiet_s(213.0, HOLD_S) is None
+    assert one.quiet_s_if_over(213.0, HOLD_S) is None
 
 
 # --- error texts -----------------------------------------------------------------------------------------------------
@@ -234,9 +234,9 @@ def test_first_lookups_are_stale_if_most_of_their_heartbeats_appear_later(missin
 def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
     lookups = Recovery(0.001, 1.0, strict=True, trials_per_message=2)
     for _ in range(2):
-        lookups.bet(failed=False)
+        lookups.add_result(failed=False)
     assert not lookups.has_stopped
-    lookups.bet(failed=False)
+    lookups.add_result(failed=False)
     assert lookups.has_stopped
 
 
@@ -245,19 +245,19 @@ def test_a_long_gap_is_no_end_of_a_partial_loss_that_has_had_many_gaps(gaps, has
     """At a loss of 10 %, one of 200 gaps has 50 clean trials."""
     one = recovery(0.1)
     for failed in ([False] * 9 + [True]) * gaps + [False] * 50:
-        one.bet(failed)
+        one.add_result(failed)
     assert one.has_stopped is has_stopped
 
 
 @pytest.mark.parametrize("trials_per_s", [1, 2])
 def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
     one, estimates = Recovery(0.001, 1.0, strict=True), []
-    one.bet(failed=True)
-    one.fail(0)
+    one.add_result(failed=True)
+    one.restart_quiet_time(0)
     one.note_time(now := 5)
-    while one.quiet_s(now, hold_s=10) is None:
+    while one.quiet_s_if_over(now, hold_s=10) is None:
         for _ in range(trials_per_s):
-            one.bet(failed=False)
+            one.add_result(failed=False)
         one.note_time(now := now + 1)
         estimates.append(one.over_at(now, hold_s=10, period_s=1))
     assert estimates[1] == pytest.approx(now, abs=1)
@@ -265,9 +265,9 @@ def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
 
 def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once():
     one = Recovery(0.001, 1.0, strict=True)
-    one.bet(failed=True)
-    one.fail(0)
+    one.add_result(failed=True)
+    one.restart_quiet_time(0)
     for _ in range(2):
-        one.bet(failed=False)
+        one.add_result(failed=False)
     one.note_time(60)
     assert 61 < one.over_at(60, hold_s=10, period_s=1) < 90

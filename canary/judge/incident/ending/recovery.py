@@ -1,13 +1,14 @@
 """Decides whether one kind of failure is over, from the trials where it has failed.
 
 Each `Symptom` of an open incident has one `Recovery`. A *trial* is the result of one test, and is *clean* if
-it succeeds. *Loss* means any failure rate, from 0 to 1. The *hold time* is the setting `resolve_hold`.
+it succeeds. *Loss* means any failure rate, from 0 to 1. The *quiet time* is the time since the last failure,
+and the *hold time* is the setting `resolve_hold`.
 
 As clean trials add up, a failure has *stopped*, which lets its incident become recovering. Later it is
 *over*, which resolves the incident and needs more proof. There are two ways to be over: the usual one, and
 one for *sparse* trials, such as probes, which takes more time and fewer trials.
 
-    clean trials in a row, after a loss of     90 %    20 %     2 %    time without a failure
+    clean trials in a row, after a loss of     90 %    20 %     2 %    quiet time
     stopped                                       2      21     228    `STOPPED_S`, which `Course` checks
     over, in the usual way                       28     138    1722    the hold time
     over, with sparse trials                      8      44     459    the hold time and `SPARSE_WAIT_S`
@@ -108,36 +109,21 @@ class _LossEstimate:
 
 
 class Recovery:
-    """A sequential likelihood-ratio test of whether a failure is over.
+    """Tests whether the clean trials are too many to be luck.
 
-    It weighs "trials fail as rarely as on a healthy shard" against "they still fail at the rate `lossy`".
-    Each result is a *bet* between the two, and changes their odds. For example, with 0.1 % tolerated and an
-    alarm at 20 %, `lossy` is 5 %. A clean trial multiplies the odds by 0.999 / 0.95, so 138 bring them from 1
-    to 1000. A failed one multiplies them by 0.001 / 0.05. They never fall below 1, so a long failure needs no
+    The usual way to be over is a sequential likelihood-ratio test: "trials fail as rarely as on a healthy
+    shard" against "they still fail at `rate_to_refute`". For example, with 0.1 % tolerated and an alarm at
+    20 %, that rate is 5 %. A clean trial multiplies the odds by 0.999 / 0.95, so 138 bring them from 1 to
+    1000. A failed one multiplies them by 0.001 / 0.05. They never fall below 1, so a long failure needs no
     more proof of its end than a short one.
 
-    The order of calls:
-
-    1. `begin` at each alarm.
-    2. `bet` for each result, and `fail` for each failure. `bet` counts the trial, and `fail` restarts the
-       time without a failure. They are separate because an overdue heartbeat restarts that time before its
-       result is final. `take_back_success` precedes the `bet` of a result that has changed.
-    3. At each evaluation: `note_scope_loss`, `override_loss` and `restart` where they apply, and `note_time`.
-    4. Then read `has_paused`, `has_stopped`, `quiet_s` (whether it is over) and `over_at` (when it will be).
-
-    Each decision rules out another failure rate. The *estimate* (`_LossEstimate`) starts at the rate of the
-    alarm, and learns from the results since.
-
-        has paused                 the estimate
-        has stopped                the estimate, up to `RATE_MAX`
-        over, in the usual way     `lossy`, which follows from the rate of the alarm alone
-        over, with sparse trials   half the estimate, or all of it up to `RATE_MAX` if `is_rolled_back`
+    All other decisions compare the run of `clean` trials with the estimated failure rate (`_LossEstimate`).
 
     Args:
         tolerated: the failure rate of a healthy shard.
         loss: the failure rate during the failure.
-        strict: if True, every failed trial restarts the time without a failure. Use False for kinds that also
-            occur in health: a failed trial then does so only if it takes away all evidence of the recovery.
+        strict: if True, every failed trial restarts the quiet time. Use False for kinds that also occur in
+            health: a failed trial then does so only if it brings the odds back to 1.
         trials_per_message: how many trials succeed together if one message arrives.
     """
 
@@ -146,8 +132,8 @@ class Recovery:
         self._strict = strict
         self._trials_per_message = trials_per_message
         self.is_rolled_back = False
-        """`Course` sets this if a rollback explains the end, and the trials are *rare*: they are samples, or
-        their period is above its `RARE_S`. The way for sparse trials then takes fewer of them."""
+        """True if a rollback explains the end, and the trials are rare (`RARE_S` in `course.py`) or are
+        samples. `Course` sets it. Fewer sparse trials are then needed."""
         self._loss = _LossEstimate(tolerated, loss)
         self.clean = 0
         """The number of clean trials since the last failed one."""
@@ -156,50 +142,54 @@ class Recovery:
         self._odds = 1.0
         """The likelihood ratio for a healthy shard, from 1 to `ODDS_TO_RESOLVE`."""
         self.failed_at = inf
-        """When the time without a failure began. Infinite until that is known."""
+        """When the quiet time began. Infinite until that is known."""
         self._pace = TrialPace()
 
-    @property
-    def lossy(self) -> float:
-        """The failure rate that must be ruled out before the failure counts as over."""
-        # A quarter of the original rate, because the failure may have become smaller without being over.
-        # But well above the healthy rate, because two close rates take very many trials to distinguish.
-        return max(self._loss.of_alarm / 4, 5 * self._tolerated)
-
-    @property
-    def has_stopped(self) -> bool:
-        """True if the failure probably does not go on as it did. It may return, or have become smaller."""
-        # A partial loss has many gaps, and one of them may be long by chance. So the n-th gap gets only
-        # 1/n^2 of the chance. The sum over all gaps then stays below three times STOPPED_CHANCE.
-        needed = self.clean_needed(STOPPED_CHANCE / max(self._gaps, 1) ** 2)
-        # The trials of one message succeed together, and one message may be luck.
-        return self.clean > self._trials_per_message and self.clean >= needed
-
-    def clean_needed(self, chance: float) -> int:
-        """Return the shortest run of clean trials that has at most this chance if the failure goes on."""
-        return clean_needed(min(self._loss.rate, RATE_MAX), chance)
-
-    @property
-    def has_paused(self) -> bool:
-        """True if the present run of clean trials would be unlikely if the failure went on.
-
-        It is a weaker test than `has_stopped`: it ignores earlier gaps, and one clean trial is enough after a
-        total failure. With rare trials, the second one may come much later.
-        """
-        return (1 - self._loss.rate) ** self.clean <= STOPPED_CHANCE
-
-    @property
-    def is_refuted(self) -> bool:
-        """True if the clean trials rule out the rate `lossy`, with odds of `ODDS_TO_RESOLVE`."""
-        return self._odds >= ODDS_TO_RESOLVE
+    # --- alarms and results ---
 
     def begin(self, alarm: Alarm) -> None:
         """Start the test again, because the failure has raised an alarm, for example on a further shard."""
         self._loss.note_alarm(alarm.loss)
         self.failed_at = alarm.at
-        self.restart()
+        self.forget_clean_trials()
 
-    def restart(self) -> None:
+    def add_result(self, failed: bool) -> None:
+        """Count one trial. For a failed one, then call `restart_quiet_time`."""
+        if failed:
+            self._odds = max(1.0, self._odds * self._tolerated / self.rate_to_refute)
+            self._loss.add_failure(clean_before=self.clean)
+            if self.clean:
+                self._gaps += 1
+            self.clean = 0
+        else:
+            self._odds = min(self._odds * (1 - self._tolerated) / (1 - self.rate_to_refute), ODDS_TO_RESOLVE)
+            self.clean += 1
+
+    def restart_quiet_time(self, at: float) -> None:
+        """Let the quiet time begin at `at`, unless it begins later already. See `strict` for an exception.
+
+        It is separate from `add_result`, because an overdue heartbeat restarts the time before its result is
+        final.
+        """
+        has_evidence_of_recovery = self._odds != 1.0
+        if has_evidence_of_recovery and not self._strict:
+            return
+        if self.failed_at == inf or at > self.failed_at:
+            self.failed_at = at
+
+    def take_back_success(self) -> None:
+        """Uncount a clean trial that has turned out to fail, such as an arrival that is then duplicated.
+
+        The odds are not corrected. Pass the failure to `add_result` next, which lowers them.
+        """
+        if self.clean:
+            self.clean -= 1
+        else:  # a later failure has moved it into the estimate already
+            self._loss.take_back_success()
+
+    # --- corrections, at an evaluation and before the decisions ---
+
+    def forget_clean_trials(self) -> None:
         """Forget the clean trials since the last failed one."""
         self._odds = 1.0
         self.clean = 0
@@ -212,48 +202,68 @@ class Recovery:
         """Use this failure rate in place of that of the alarm and of the results since."""
         self._loss.override(loss)
 
-    def take_back_success(self) -> None:
-        """Uncount a clean trial that has turned out to fail, such as an arrival that is then duplicated.
+    # --- decisions, the weakest first ---
 
-        The odds are not corrected. The `bet` of the failure follows, and lowers them.
+    @property
+    def has_paused(self) -> bool:
+        """True if the present run of clean trials would be unlikely if the failure went on.
+
+        It is a weaker test than `has_stopped`: it ignores earlier gaps, and one clean trial is enough after a
+        total failure. With rare trials, the second one may come much later.
         """
-        if self.clean:
-            self.clean -= 1
-        else:  # a later failure has moved it into the estimate already
-            self._loss.take_back_success()
+        return (1 - self._loss.rate) ** self.clean <= STOPPED_CHANCE
 
-    def bet(self, failed: bool) -> None:
-        """Add the result of one trial."""
-        if failed:
-            self._odds = max(1.0, self._odds * self._tolerated / self.lossy)
-            self._loss.add_failure(clean_before=self.clean)
-            if self.clean:
-                self._gaps += 1
-            self.clean = 0
-        else:
-            self._odds = min(self._odds * (1 - self._tolerated) / (1 - self.lossy), ODDS_TO_RESOLVE)
-            self.clean += 1
+    @property
+    def has_stopped(self) -> bool:
+        """True if the failure probably does not go on as it did. It may return, or have become smaller."""
+        # A partial loss has many gaps, and one of them may be long by chance. So the n-th gap gets only
+        # 1/n^2 of the chance. The sum over all gaps then stays below three times STOPPED_CHANCE.
+        needed = self.clean_needed(STOPPED_CHANCE / max(self._gaps, 1) ** 2)
+        # The trials of one message succeed together, and one message may be luck.
+        return self.clean > self._trials_per_message and self.clean >= needed
 
-    def fail(self, at: float) -> None:
-        """Restart the time without a failure from `at` on. See `strict` for the exception."""
-        has_evidence_of_recovery = self._odds != 1.0
-        if has_evidence_of_recovery and not self._strict:
-            return
-        if self.failed_at == inf or at > self.failed_at:
-            self.failed_at = at
+    def quiet_s_if_over(self, now: float, hold_s: float) -> float | None:
+        """Return the quiet time if the failure is over, or else None.
 
-    def quiet_s(self, now: float, hold_s: float) -> float | None:
-        """Return the seconds since the last failed trial if the failure is over, or else None.
-
-        If the time without a failure has no beginning yet, this call begins it.
+        If the quiet time has not begun, this call begins it.
         """
         if self.failed_at == inf:  # no alarm or failure has set it, as after a restart of the agent
             self.failed_at = now
         quiet_s = now - self.failed_at
-        for way in self._ways_to_end(hold_s):
+        for way in (self._usual_way(hold_s), self._sparse_way(hold_s)):
             if quiet_s >= way.wait_s and not way.lacking_trials:
                 return quiet_s
         return None
+
+    def _usual_way(self, hold_s: float) -> _WayToEnd:
+        odds_of_clean_trial = (1 - self._tolerated) / (1 - self.rate_to_refute)
+        lacking_trials = ceil(log(ODDS_TO_RESOLVE / self._odds, odds_of_clean_trial))
+        return _WayToEnd(hold_s, lacking_trials)
+
+    def _sparse_way(self, hold_s: float) -> _WayToEnd:
+        if self.is_rolled_back:
+            needed = self.clean_needed(SPARSE_CHANCE)
+        else:
+            needed = clean_needed(self._loss.rate / 2, SPARSE_CHANCE)
+        return _WayToEnd(hold_s + SPARSE_WAIT_S, lacking_trials=max(needed - self.clean, 0))
+
+    @property
+    def rate_to_refute(self) -> float:
+        """The failure rate that the usual way must rule out."""
+        # A quarter of the original rate, because the failure may have become smaller without being over.
+        # But well above the healthy rate, because two close rates take very many trials to distinguish.
+        return max(self._loss.of_alarm / 4, 5 * self._tolerated)
+
+    @property
+    def is_refuted(self) -> bool:
+        """True if the clean trials rule out `rate_to_refute`, with odds of `ODDS_TO_RESOLVE`."""
+        return self._odds >= ODDS_TO_RESOLVE
+
+    def clean_needed(self, chance: float) -> int:
+        """Return the shortest run of clean trials that has at most this chance if the failure goes on."""
+        return clean_needed(min(self._loss.rate, RATE_MAX), chance)
+
+    # --- the forecast ---
 
     def note_time(self, now: float, is_regular: bool = False) -> None:
         """Measure the pace of the trials for `over_at`. Call this about once a second.
@@ -264,7 +274,8 @@ class Recovery:
         if not (self.clean or is_regular):  # the measurement begins anew with the next clean trial
             self._pace = TrialPace(self._loss.trials)
             return
-        burst_s = BURST_S if is_regular else 0.0  # with 0, each call that brings new trials begins a burst
+        # A burst is a group of trials close in time. With 0, each call that brings new trials begins one.
+        burst_s = BURST_S if is_regular else 0.0
         # A success is known at once, and a failure only at its deadline. So a failure is dated by when it was
         # due. Otherwise its burst would seem to be late.
         last_trial_at = now if self.clean else min(self.failed_at, now)
@@ -276,16 +287,8 @@ class Recovery:
         quiet_at = min(self.failed_at, now) if self.clean else now
         return min(
             max(quiet_at + way.wait_s, self._pace.done_at(way.lacking_trials, period_s, now))
-            for way in self._ways_to_end(hold_s)
+            for way in (self._usual_way(hold_s), self._sparse_way(hold_s))
         )
-
-    def _ways_to_end(self, hold_s: float) -> list[_WayToEnd]:
-        """Return the usual way, by `ODDS_TO_RESOLVE`, and the way for sparse trials, by `SPARSE_CHANCE`."""
-        odds_of_clean_trial = (1 - self._tolerated) / (1 - self.lossy)
-        lacking_for_odds = ceil(log(ODDS_TO_RESOLVE / self._odds, odds_of_clean_trial))
-        loss_to_rule_out = min(self._loss.rate, RATE_MAX) if self.is_rolled_back else self._loss.rate / 2
-        lacking_if_sparse = max(clean_needed(loss_to_rule_out, SPARSE_CHANCE) - self.clean, 0)
-        return [_WayToEnd(hold_s, lacking_for_odds), _WayToEnd(hold_s + SPARSE_WAIT_S, lacking_if_sparse)]
 
 
 def clean_needed(loss: float, chance: float) -> int:

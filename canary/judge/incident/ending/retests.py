@@ -59,5 +59,5 @@ class Retests:
         recovery = endings[0].recovery  # a run continues only one kind of failure
         if recovery.clean:
             for _ in range(self._uncounted.pop(incident.failure.id, 0)):
-                recovery.bet(failed=False)
+                recovery.add_result(failed=False)
             retest.clean = recovery.clean

@@ -1,9 +1,9 @@
 """Passes the results of one kind of failure to its `Recovery`, and dates its last failure.
 
 A *trial* is the result of one test. It is *deciding* if it was made where the failure was
-(`deciding_trials.py`). `Recovery.bet` counts one result, and `Recovery.fail` restarts the time without a
-failure. `Recovery.clean` is the number of successes since the last failure. What counts as one result depends
-on the alarm:
+(`deciding_trials.py`). `Recovery.add_result` counts one result, and `Recovery.restart_quiet_time` restarts
+the time without a failure. `Recovery.clean` is the number of successes since the last failure. What counts as
+one result depends on the alarm:
 
     `UndeliveredEnd`   `undelivered`   a heartbeat on all its deciding routes; see `undelivered_end.py`
     `UnmeasuredEnd`    `unmeasured`    a trial that could be judged succeeds, and a time without one fails
@@ -74,9 +74,9 @@ class SymptomEnd:
         elif self._deciding.include(trial):
             if had_failed is False:  # a message arrives first, and is then found to be altered
                 self.recovery.take_back_success()
-            self.recovery.bet(failed)
+            self.recovery.add_result(failed)
             if failed:
-                self.recovery.fail(trial.due_at)
+                self.recovery.restart_quiet_time(trial.due_at)
 
     def note_if_stale(self, trial: TrialRecord) -> None:
         if self._source is Aspect.LOOK and Kind.STALE in trial.failed:
@@ -103,7 +103,7 @@ class SymptomEnd:
         streaks = [streak for streak in streaks if streak.canary in canaries]
         for streak in streaks:
             self._extended_to_at = max(self._extended_to_at, streak.last_at)
-            self.recovery.fail(streak.last_at)
+            self.recovery.restart_quiet_time(streak.last_at)
         return min((streak.first_at for streak in streaks), default=inf)
 
     def ending(self, rescoped_at: float, now: float) -> Ending:
@@ -130,9 +130,9 @@ class SymptomEnd:
             is_sampled=self._source is Aspect.LOOK,
         )
 
-    def quiet_s(self, now: float, hold_s: float) -> float | None:
+    def quiet_s_if_over(self, now: float, hold_s: float) -> float | None:
         """Return the seconds since the last failure if it is over, or else None."""
-        return self.recovery.quiet_s(now, hold_s)
+        return self.recovery.quiet_s_if_over(now, hold_s)
 
     def last_failure_at(self, until_at: float = inf) -> float:
         """Return when the last failed deciding trial up to `until_at` was due, or -inf."""
@@ -172,15 +172,15 @@ class UnmeasuredEnd(SymptomEnd):
         is_newly_judged = failed is False and had_failed is not False
         if is_newly_judged and trial.labels.shard in self._deciding.shards:
             self._measured_at = trial.due_at
-            self.recovery.bet(failed=False)
+            self.recovery.add_result(failed=False)
 
     def ending(self, rescoped_at: float, now: float) -> Ending:
         if not self.recovery.clean:  # the failure lasts until a trial is judged
             self._unmeasured_at = now
         return Ending(self._unmeasured_at, self.recovery)
 
-    def quiet_s(self, now: float, hold_s: float) -> float | None:
+    def quiet_s_if_over(self, now: float, hold_s: float) -> float | None:
         if now >= self._measured_at + self._gap_max_s:
-            self.recovery.bet(failed=True)
-            self.recovery.fail(now)
-        return super().quiet_s(now, hold_s)
+            self.recovery.add_result(failed=True)
+            self.recovery.restart_quiet_time(now)
+        return super().quiet_s_if_over(now, hold_s)

@@ -64,7 +64,7 @@ class UndeliveredEnd(SymptomEnd):
             if trial.live in (OVERDUE, MISSED):
                 # The quiet time begins when the last missing heartbeat was due: all later ones arrived, or
                 # may still arrive.
-                self.recovery.fail(trial.due_at)
+                self.recovery.restart_quiet_time(trial.due_at)
             elif trial.live is ARRIVED:
                 self._arrived_at = max(self._arrived_at, trial.due_at)
             elif trial.live is EXCUSED:
@@ -82,7 +82,7 @@ class UndeliveredEnd(SymptomEnd):
             if not heartbeat.pending:
                 del self._under_way[trial.heartbeat]
                 if heartbeat.missed or heartbeat.arrived:
-                    self.recovery.bet(heartbeat.missed)
+                    self.recovery.add_result(heartbeat.missed)
 
     def _note_excused(self, due_at: float) -> None:
         """Extend the duration to an excused delivery, if it was due soon after the last failure."""
