@@ -8,6 +8,7 @@ until they are back on the same nodes, or have had so many that luck is ruled ou
     sightings.py       the pairs of sessions between which a failure has shown
     lost_pairs.py      the pairs of nodes whose witnesses have ended, and which of them are suspected
     search.py          the new sessions that stand in for lost witnesses
+    moved_doubt.py     joins these two, and decides when lost witnesses no longer put the end in doubt
     working_nodes.py   the nodes that have passed the failed test since
     session_choice.py  which sessions the fleet keeps and replaces
     proof.py           joins these for one kind of failure on one shard, in a `Trail` that the fleet reads

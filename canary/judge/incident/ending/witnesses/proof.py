@@ -1,28 +1,16 @@
 """Decides for one kind of failure on one shard whether the present tests can show its end.
 
-Behind a load balancer, successes show a repair only on the nodes where the failure was. A *sighting* has the
-latest failures on one route, and its *witnesses* are the sessions at the two ends (`sightings.py`). It is
-*open* until they have worked again, and *confirmed* once it has too many failures for a healthy chat.
+A *sighting* has the latest failures on one route, and its *witnesses* are the sessions at the two ends
+(`sightings.py`). It is *open* until they have worked again, and *confirmed* once it has too many failures for
+a healthy chat. Successes of the witnesses show a repair. Successes of other sessions leave two doubts:
 
-If a witness ends while its sighting is open, the nodes of sender and receiver become a *lost pair*
-(`lost_pairs.py`), and the end is in doubt. The canaries then *search*: they open one new session after the
-other, and keep each until it has *passed* its tests (`search.py`). The doubt ends in one of three ways:
+    `MOVED`       A witness has ended, and a load balancer may have given its canary a healthy node. The
+                  canaries then *search* for the faulty node with new sessions (`moved_doubt.py`).
+    `RESTARTED`   Only the sessions from before the onset failed (`trail.spares_new_sessions`), and a restart
+                  of the agent has closed them (`trail.is_abandoned`). Those of real users may still fail.
 
-* tests succeed between the nodes of each lost pair;
-* the failure shows again on these nodes, so that there are new witnesses;
-* so many new sessions have worked that the faulty node must be gone.
-
-The state is kept in a `Trail`, from which the fleet reads which sessions to keep and which to replace
-(`session_choice.py`). It survives a restart of the agent. These of its fields matter most:
-
-    failing          the pairs of nodes of the open witnesses
-    lost             the lost pairs. The end is in doubt while there are any
-    missed_nodes     the suspects that a finished search has not reached. Alerts name them
-    is_abandoned     only old sessions failed, and a restart of the agent has closed them. That is a doubt too
-    spares_new_sessions
-                     only the sessions from before the onset miss heartbeats
-
-The *suspects* are the nodes that all lost pairs have in common, or else all nodes of these pairs.
+The state is kept in a `Trail`, which survives a restart of the agent. The fleet reads from it which sessions
+to keep and which to replace (`session_choice.py`).
 """
 
 from math import inf
@@ -30,25 +18,19 @@ from math import inf
 from canary.config import Heartbeats
 from canary.events import UNKNOWN, Aspect, CanaryName, Kind, Route, Unobserved
 from canary.events.fleet_memory import NodePair, Trail
-from canary.judge.incident.ending.witnesses.lost_pairs import LostPairs
+from canary.judge.incident.ending.witnesses.moved_doubt import MovedDoubt
 from canary.judge.incident.ending.witnesses.route_results import RouteResults
-from canary.judge.incident.ending.witnesses.search import SETTLE_S, WitnessSearch
+from canary.judge.incident.ending.witnesses.search import SETTLE_S
 from canary.judge.incident.ending.witnesses.session_choice import SessionChoice
 from canary.judge.incident.ending.witnesses.sightings import Sightings
 from canary.judge.incident.ending.witnesses.working_nodes import WorkingNodes
 from canary.judge.incident.symptom import Symptom
-from canary.judge.ledger.sessions import OLD_S
 from canary.judge.place.evident import nodes_in
-from canary.judge.place.scope import conditions
 from canary.judge.record.trial_record import TrialRecord
-from canary.judge.timeline import Timeline, absences
+from canary.judge.timeline import Timeline
 
-SEARCH_MIN_S, SEARCH_MAX_S, SEARCH_PERIODS = 600.0, 1800.0, 60
-"""A search is given up after so many periods, within these limits."""
-
-PAIR_CHANCE, SESSION_CHANCE = 0.01, 0.1
-"""The accepted chance that a run of successes is luck, while the failure goes on. The first is for a pair of
-witnesses or nodes. The second is for one new session, and is higher because a search tests many."""
+PAIR_CHANCE = 0.01
+"""The accepted chance that a pair of witnesses or nodes has a run of successes while the failure goes on."""
 
 ATTEMPT_GAP_S = 30.0
 """If only some attempts to connect fail, two such failures may be this far apart. The heartbeats that arrive
@@ -69,9 +51,7 @@ class Proof:
         self._routes = RouteResults(timeline)
         self._sessions = SessionChoice(trail, self._routes, timeline)
         self._sightings = Sightings(timeline, ends_sessions=trail.kind is Kind.DETACHED)
-        self._search = WitnessSearch(trail, timeline, timing.deadline_s, min_nodes)
-        self._search_limit_s = min(max(SEARCH_PERIODS * timing.period_s, SEARCH_MIN_S), SEARCH_MAX_S)
-        self._lost = LostPairs(trail)
+        self._moved = MovedDoubt(trail, symptom, timeline, timing, min_nodes)
         self._working = WorkingNodes(trail, symptom)
         self._last_success_at = -inf
         """When the last success was due."""
@@ -79,42 +59,30 @@ class Proof:
         """Until then, successes show no pause, because new sessions have failed."""
         self._first_trial_at = inf
         self._advanced_at = inf
-        """When `advance` was called last. It begins as inf, so the first call adds nothing to `searched_s`."""
-        self._update_needs()
+        """When `advance` was called last. With inf, the first call adds nothing to `searched_s`."""
+        self._clean_per_pair = symptom.end.recovery.clean_needed(PAIR_CHANCE)
+        """After so many successes in a row, a pair of witnesses or nodes works again."""
         # A trail from an earlier run may have witnesses. Their sessions have ended with that run.
         trail.lost |= trail.failing
         if trail.spares_new_sessions:  # so the sessions of this run cannot show the failure
             trail.is_abandoned = True
 
-    def _update_needs(self) -> None:
-        """Set how many successes a pair of nodes and a new session need, and from which age of a session."""
-        self._pair_needs = self.symptom.end.recovery.clean_needed(PAIR_CHANCE)
-        self._session_needs = self.symptom.end.recovery.clean_needed(SESSION_CHANCE)
-        # If the scope blames old sessions, a new one proves nothing until it has that label too.
-        self._min_age_s = OLD_S if ("session", "old") in conditions(self.symptom.scope) else 0.0
-
     # --- results ---
 
     def note(self, trial: TrialRecord, has_failed: bool) -> None:
         self._first_trial_at = min(self._first_trial_at, trial.due_at)
-        self._routes.note(trial, has_failed, self._pair_needs)
+        self._routes.note(trial, has_failed, self._clean_per_pair)
         nodes = trial.labels.nodes
         if has_failed:
             self._sightings.note_failure(trial)
             self._working.note_failure(nodes)
-            self._lost.note_failure(nodes)
+            self._moved.pairs.note_failure(nodes)
             return
-        self._sightings.note_success(trial, self._pair_needs)
+        self._sightings.note_success(trial, self._clean_per_pair)
         self._last_success_at = max(self._last_success_at, trial.due_at)
         self._working.note_success(nodes, trial.due_at)
-        if self.trail.lost and trial.due_at > self._lost.last_at:
-            self._note_success_in_doubt(trial, nodes)
-
-    def _note_success_in_doubt(self, trial: TrialRecord, nodes: NodePair) -> None:
-        self._search.note_success(trial, self._session_needs, self._min_age_s)
-        age_s = trial.due_at - self._timeline.opened_at(trial.route.sender, trial.route.receiver)
-        if UNKNOWN not in nodes and age_s >= max(SETTLE_S, self._min_age_s):
-            self._lost.note_success(nodes)
+        if self.trail.lost and trial.due_at > self._moved.pairs.last_at:
+            self._moved.note_success(trial, nodes)
 
     def release_path(self, trial: TrialRecord) -> None:
         """Stop awaiting successes on the route and the nodes of this trial. Another incident awaits them."""
@@ -125,10 +93,104 @@ class Proof:
         """Record that a canary could not open a session."""
         if self._timeline.canaries[canary].shard == self.trail.shard:
             # A frozen node accepts no session, so all sessions that do open are on other nodes.
-            self._search.count_from_zero()
+            self._moved.search.count_from_zero()
             self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
 
     # --- evaluation ---
+
+    def advance(self, now: float, may_hide: bool, is_failing: bool, may_move: bool) -> None:
+        """Update the trail.
+
+        Args:
+            may_hide: whether the failure may be limited to some nodes. False if another proof `explains` it.
+            is_failing: False once the incident is recovering.
+            may_move: whether sessions may be replaced. False while those of a new run must first grow as old
+                as the sessions that have failed.
+        """
+        self._clean_per_pair = self.symptom.end.recovery.clean_needed(PAIR_CHANCE)
+        self._moved.update_requirements()
+        self._update_witnesses()
+        self._moved.pairs.remove_working(self._clean_per_pair)
+
+        passed = self._moved.search.count_passed(now, self._sightings.open_witnesses()) if may_move else set()
+        self._moved.discard_count_if_suspect_restarts(self._routes.canaries(), now)
+
+        is_everywhere = self._routes.check_everywhere()
+        can_sessions_avoid_it = self._is_balanced and may_hide and not is_everywhere
+        self._end_needless_doubts(is_failing, can_sessions_avoid_it)
+        self._working.update(now)
+        self._choose_sessions(passed, is_everywhere, now)
+        self._advanced_at = now
+
+    def _update_witnesses(self) -> None:
+        """Record which witnesses were lost since the last `advance`, which are open, and which are new."""
+        trail = self.trail
+        # A witness also counts as lost if only other routes were tested for the time of a whole search.
+        untested_at = self._last_success_at - self._moved.search_limit_s
+        for sighting in self._sightings.take_lost(untested_at):
+            self._moved.add_lost(sighting)
+        self._sightings.narrow_witnesses(self._routes.working())
+        trail.failing = {sighting.nodes for sighting in self._sightings.open.values()}
+        if nodes := self._nodes_of_new_witnesses():
+            self._moved.note_new_witnesses(nodes)
+            trail.is_abandoned = False
+        trail.spares_new_sessions = trail.kind is Kind.UNDELIVERED and self._do_only_old_sessions_fail()
+
+    def _nodes_of_new_witnesses(self) -> set[str]:
+        """Return the nodes of the confirmed sightings that have failed later than all lost ones."""
+        nodes = set[str]()
+        for route, sighting in self._sightings.confirmed().items():
+            if sighting.last_failure_at > self._moved.pairs.last_at:
+                nodes.update(self._nodes_still_tested(route, sighting.nodes))
+        return nodes
+
+    def _nodes_still_tested(self, route: Route, nodes: NodePair) -> tuple[str, ...]:
+        """Return those of `nodes` that the route goes on testing.
+
+        A load balancer may give a single send to another node than that of the sender's session. Keeping
+        that session does not test that node again.
+        """
+        sender_node, receiver_node = nodes
+        was_sent_elsewhere = self._timeline.node_of(route.sender) not in (sender_node, UNKNOWN)
+        return (receiver_node,) if was_sent_elsewhere else nodes
+
+    def _do_only_old_sessions_fail(self) -> bool:
+        """Return True if the receivers of all open sightings had their sessions before the onset."""
+        if not self._sightings.open:
+            return False
+        newest_opened_at = max(self._timeline.opened_at(route.receiver) for route in self._sightings.open)
+        # A session that opened earlier than this has had the time to settle and to receive a heartbeat.
+        worked_before_at = self.symptom.onset_at - self._timing.period_s - SETTLE_S
+        return -inf < newest_opened_at < worked_before_at
+
+    def _end_needless_doubts(self, is_failing: bool, can_sessions_avoid_it: bool) -> None:
+        trail = self.trail
+        if is_failing and can_sessions_avoid_it:
+            self._moved.end_if_suspects_gone(self._working)
+        else:  # the nodes of the sessions do not matter, which ends `MOVED`
+            trail.failing = set()
+            trail.lost = set()
+        if not is_failing:  # ends `RESTARTED`
+            trail.spares_new_sessions = False
+            trail.is_abandoned = False
+
+    def _choose_sessions(self, passed: set[CanaryName], is_everywhere: bool, now: float) -> None:
+        """Set which sessions the fleet keeps. The canaries in `passed` need their next one in a search."""
+        witnesses = self._sightings.recent_witnesses(now)
+        is_confirmed = bool(self._sightings.confirmed())
+        has_worked_since_lost = self._last_success_at > self._moved.pairs.last_at
+        is_nothing_delivered = is_everywhere and self.trail.kind is Kind.UNDELIVERED
+        # The search pauses while the failure shows on new witnesses, and until a test has succeeded since the
+        # witnesses were lost. That time does not count toward its limit.
+        if self.is_searching and not is_confirmed and has_worked_since_lost:
+            self.trail.searched_s += max(now - self._advanced_at, 0.0)
+            self._sessions.search(witnesses, passed, suspects=self._moved.pairs.common_nodes())
+        elif is_confirmed and is_nothing_delivered and self._is_balanced:
+            self._sessions.try_new_session(witnesses, self.symptom.onset_at)
+        else:
+            self._sessions.keep_witnesses(witnesses)
+
+    # --- what `Witnesses` reads ---
 
     def explains(self, other: "Proof") -> bool:
         """Return True if this failure has hit all routes, and that of `other` has shown only during it.
@@ -145,131 +207,6 @@ class Proof:
         )
         return is_during and self._routes.check_everywhere()
 
-    def advance(self, now: float, may_hide: bool, is_failing: bool, may_move: bool) -> None:
-        """Update the trail.
-
-        Args:
-            may_hide: whether the failure may be limited to some nodes. False if another proof `explains` it.
-            is_failing: False once the incident is recovering.
-            may_move: whether sessions may be replaced. False while those of a new run must first grow as old
-                as the sessions that have failed.
-        """
-        self._take_in_results()
-        passed = self._search.count_passed(now, self._sightings.open_witnesses()) if may_move else set()
-        if self._may_suspect_return(now):  # new sessions cannot reach it while it is away
-            self._search.count_from_zero()
-        is_everywhere = self._routes.check_everywhere()
-        can_sessions_avoid_it = self._is_balanced and may_hide and not is_everywhere
-        self._end_needless_doubt(is_failing, can_sessions_avoid_it)
-        self._working.update(now)
-        self._choose_sessions(passed, is_everywhere, now)
-        self._advanced_at = now
-
-    def _take_in_results(self) -> None:
-        """Update the witnesses and the lost pairs from the results since the last `advance`."""
-        self._update_needs()
-        self._note_losses()
-        self._sightings.narrow_witnesses(self._routes.working())
-        self._note_sightings()
-        self._lost.remove_working(self._pair_needs)
-
-    def _end_needless_doubt(self, is_failing: bool, can_sessions_avoid_it: bool) -> None:
-        """End the doubt if the incident recovers, the nodes cannot matter, or the suspects are gone."""
-        trail = self.trail
-        if not (is_failing and can_sessions_avoid_it):
-            trail.failing = set()
-            trail.lost = set()
-        elif self._are_suspects_gone():
-            trail.missed_nodes = self._lost.suspects() or trail.missed_nodes
-            trail.lost = set()
-        if not is_failing:
-            trail.spares_new_sessions = False
-            trail.is_abandoned = False
-
-    def _choose_sessions(self, passed: set[CanaryName], is_everywhere: bool, now: float) -> None:
-        witnesses = self._sightings.recent_witnesses(now)
-        is_confirmed = bool(self._sightings.confirmed())
-        has_worked_since_loss = self._last_success_at > self._lost.last_at
-        is_total_loss = is_everywhere and self.trail.kind is Kind.UNDELIVERED
-        # The search pauses while the failure shows on new witnesses, and until a test has succeeded since the
-        # witnesses were lost. That time does not count toward its limit.
-        if self.is_searching and not is_confirmed and has_worked_since_loss:
-            self.trail.searched_s += max(now - self._advanced_at, 0.0)
-            self._sessions.search(witnesses, passed, suspects=self._lost.common_nodes())
-        elif is_confirmed and is_total_loss and self._is_balanced:
-            self._sessions.try_new_session(witnesses, self.symptom.onset_at)
-        else:
-            self._sessions.keep_witnesses(witnesses)
-
-    def _may_suspect_return(self, now: float) -> bool:
-        """Return True if a suspected node without a session may be between two of its restarts."""
-        return any(
-            absences.may_return(self._timeline, self.trail.shard, node, self.symptom.onset_at, now)
-            for node in self.unreached_nodes
-        )
-
-    def _are_suspects_gone(self) -> bool:
-        """Return True if the search is complete, and the load balancer has really varied the nodes.
-
-        A suspect that has a session is not gone. It must have passed the failed test instead.
-        """
-        if not self._search.is_complete or self._search.is_stuck:
-            return False
-        occupied = {session.node for session in self._timeline.open_sessions(self.trail.shard)} - {UNKNOWN}
-        return all(map(self._working.has_passed, self._lost.suspects() & occupied))
-
-    def _note_losses(self) -> None:
-        """Turn the sightings that are lost into lost pairs.
-
-        One also counts as lost if its route has had no test for the time of a whole search, while others had.
-        """
-        for sighting in self._sightings.take_lost(untested_at=self._last_success_at - self._search_limit_s):
-            self._lost.add(sighting)
-            self._restart_search()
-
-    def _restart_search(self) -> None:
-        self._search.restart()
-        self._lost.count_from_zero()
-        self.trail.searched_s = 0.0
-
-    def _note_sightings(self) -> None:
-        """Update the trail from the open sightings. New witnesses take the place of the lost ones."""
-        trail = self.trail
-        trail.failing = {sighting.nodes for sighting in self._sightings.open.values()}
-        nodes_of_new_witnesses = set[str]()
-        for route, sighting in self._sightings.confirmed().items():
-            if sighting.last_failure_at > self._lost.last_at:
-                nodes_of_new_witnesses.update(self._nodes_still_tested(route, sighting.nodes))
-        if nodes_of_new_witnesses:
-            # New witnesses on a suspect have found the same fault again, and take over its test. Elsewhere
-            # they show a further faulty node, so the lost pairs stay in doubt.
-            if nodes_of_new_witnesses & self._lost.suspects():
-                trail.lost = set()
-            trail.is_abandoned = False
-            self._restart_search()
-        trail.spares_new_sessions = trail.kind is Kind.UNDELIVERED and self._do_only_old_sessions_fail()
-
-    def _do_only_old_sessions_fail(self) -> bool:
-        """Return True if the receivers of all open sightings had their sessions before the onset."""
-        if not self._sightings.open:
-            return False
-        newest_opened_at = max(self._timeline.opened_at(route.receiver) for route in self._sightings.open)
-        # A session that opened earlier than this has had the time to settle and to receive a heartbeat.
-        worked_before_at = self.symptom.onset_at - self._timing.period_s - SETTLE_S
-        return -inf < newest_opened_at < worked_before_at
-
-    def _nodes_still_tested(self, route: Route, nodes: NodePair) -> tuple[str, ...]:
-        """Return those of `nodes` that the route goes on testing.
-
-        A load balancer may give a single send to another node than that of the sender's session. Keeping
-        that session does not test that node again.
-        """
-        sender_node, receiver_node = nodes
-        was_sent_elsewhere = self._timeline.node_of(route.sender) not in (sender_node, UNKNOWN)
-        return (receiver_node,) if was_sent_elsewhere else nodes
-
-    # --- what `Witnesses` reads ---
-
     @property
     def named_nodes(self) -> set[str]:
         """The nodes that the scope of the failure names."""
@@ -278,22 +215,17 @@ class Proof:
     @property
     def unreached_nodes(self) -> set[str]:
         """The suspected nodes on which no canary has a session."""
-        suspected = self._lost.suspects()
-        # The suspects may include the healthy partner of the faulty node, and a search leaves that without a
-        # session for moments. So if the scope names some of the suspects, only these count.
-        blamed = (suspected & self.named_nodes) or suspected
-        reached = {self._timeline.node_of(canary) for canary in self._routes.canaries()}
-        return blamed - reached - {UNKNOWN}
+        return self._moved.unreached_nodes(self._routes.canaries())
 
     @property
     def is_back(self) -> bool:
         """True if tests succeed between the nodes of all lost witnesses, and only their number is too low."""
-        return self.is_searching and self._lost.has_each_succeeded and not self.unreached_nodes
+        return self.is_searching and self._moved.pairs.has_each_succeeded and not self.unreached_nodes
 
     @property
     def is_searching(self) -> bool:
         """True while further sessions may show whether the failure goes on."""
-        return bool(self.trail.lost) and self.trail.searched_s < self._search_limit_s
+        return self._moved.is_searching
 
     @property
     def awaits_witness(self) -> bool:
