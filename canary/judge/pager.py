@@ -183,7 +183,8 @@ class Pager:
     def _pass_on(self, reports: Sequence[Report], now: float) -> list[Alarm]:
         """Report failures with their news, and return the ends of the alarms of those that are over."""
         ends = list[Alarm]()
-        for failure, news in self._by_shard.added_to(reports, now):
+        due = self._by_shard.store_records(reports, now)
+        for failure, news in self._by_shard.with_records(due):
             shards_that_paged = set(self.paging)
             self._update_paging()
             self._report(failure, news)

@@ -9,8 +9,8 @@ Both diagnoses return `FailureRecord`s. In this module, a *failure* is one of al
 *record* is one of a single shard. A shard's *readers* are the destinations that get it without the others.
 `record_homes.py` decides in which failure each record is stored, which is its *home*.
 
-`Pager` passes the events to `observe`, calls `advance`, and then passes the reports of the failures through
-`added_to`.
+`Pager` passes the events to `observe` and calls `advance`. Before it reports failures, it passes them through
+`store_records` and then `with_records`.
 """
 
 from collections.abc import Callable, Sequence
@@ -63,21 +63,25 @@ class ShardDiagnoses:
         self._make = make
         self._owner = owner
         self._changed: list[FailureChanged] = []
-        """The changes of records that `added_to` has not stored yet."""
+        """The changes of records that `store_records` has not stored yet."""
         self._canaries = canaries
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         shards = dict.fromkeys(self._shard_of.values())
         self._homes = RecordHomes(carried if shards else (), shards)
         self.guards = {
-            shard: Guard(PART, partial(self._diagnosis, shard), partial(self._on_bug, shard))
+            shard: Guard(PART, partial(self._new_diagnosis, shard), partial(self._on_bug, shard))
             for shard in shards
         }
-        """The diagnosis of each shard. After a bug, its `Guard` makes a new one with `_diagnosis`."""
+        """The diagnosis of each shard. After a bug, its `Guard` makes a new one."""
 
-    def _diagnosis(self, shard: str) -> Incidents:
+    def _new_diagnosis(self, shard: str) -> Incidents:
         continued = [record for _, record in self._homes.open_records() if shard in record.shards]
         canaries = [canary for canary in self._canaries if canary.shard == shard]
-        return self._make(lambda wall: IncidentId(f"{shard}/{wall:.0f}"), continued, canaries=canaries)
+
+        def record_id(wall: float) -> IncidentId:
+            return IncidentId(f"{shard}/{wall:.0f}")
+
+        return self._make(record_id, continued, canaries=canaries)
 
     def _on_bug(self, shard: str, part: str, error: Exception) -> None:
         """Report the bug, and discard the records of the shard. Its readers then get the whole failure."""
@@ -113,30 +117,31 @@ class ShardDiagnoses:
             self._changed += guard.call(Incidents.advance, now) or ()
             self._changed += guard.call(Incidents.recount, now, self._owner.is_ending) or ()
 
-    def added_to(self, reports: Sequence[Report], now: float) -> list[Report]:
-        """Store the changed records in their homes, and return `reports` with their records.
+    def store_records(self, reports: Sequence[Report], now: float) -> list[Report]:
+        """Store the changed records in their homes, and return the reports that are due.
 
-        Each other failure with a changed record gets a report too.
+        These are `reports`, and one for each further failure whose records have changed.
         """
-        if not self.guards:
-            return [(replace(failure, by_shard=()), news) for failure, news in reports]
-        if not (reports or self._changed):
-            return []
+        if not self.guards or not (reports or self._changed):
+            return list(reports)
         self._homes.failures |= {failure.id: failure for failure, _ in reports}
         wall = now + self._owner.wall_offset_s
         news_of = self._store_changes(wall)
         self._homes.update_copies(wall)
+        # An old failure is reported seldom unless it has news. So the news of a record count as its own.
+        due = [(failure, news or news_of.get(failure.id, "")) for failure, news in reports]
         reported = {failure.id for failure, _ in reports}
-        further = [(self._homes.failures[home], "") for home in news_of if home not in reported]
-        completed = []
-        for failure, news in (*reports, *further):
-            records = self._homes.records_in(failure.id)
-            # An old failure is reported seldom unless it has news. So the news of a record count as its own.
-            completed.append((replace(failure, by_shard=records), news or news_of.get(failure.id, "")))
-        return completed
+        due += [(self._homes.failures[home], news) for home, news in news_of.items() if home not in reported]
+        return due
+
+    def with_records(self, reports: Sequence[Report]) -> list[Report]:
+        """Return `reports`, with the stored records of each failure in its `by_shard`."""
+        return [
+            (replace(failure, by_shard=self._homes.records_in(failure.id)), news) for failure, news in reports
+        ]
 
     def _store_changes(self, wall: float) -> dict[IncidentId, str]:
-        """Place each open or changed record. Return the news of each failure whose records have changed."""
+        """Store each open or changed record. Return the news of each failure whose records have changed."""
         old_homes = {record.id: home for home, record in self._homes.open_records()}
         records = {record.id: record for _, record in self._homes.open_records()}
         records |= {changed.failure.id: changed.failure for changed in self._changed}
@@ -144,10 +149,10 @@ class ShardDiagnoses:
         self._changed.clear()
         news_of: dict[IncidentId, str] = {}
         for record in records.values():
-            news_of |= self._place(record, old_homes.get(record.id), reasons.get(record.id), wall)
+            news_of |= self._update_home(record, old_homes.get(record.id), reasons.get(record.id), wall)
         return news_of
 
-    def _place(
+    def _update_home(
         self, record: FailureRecord, old_home: IncidentId | None, reason: str | None, wall: float
     ) -> dict[IncidentId, str]:
         """Choose a home for a record, and store it there. Return the news for its old and its new home.
