@@ -26,7 +26,7 @@ from canary.judge.incident.faults import Fault
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.separation import faults_of
 from canary.judge.ledger.calls import CALL_RULES
-from canary.judge.place.shown import EVIDENCE_MIN
+from canary.judge.place.controls import EVIDENCE_MIN
 
 LOCATED_AT_ONCE = (Aspect.SEND, Aspect.LIVE, Aspect.ARRIVAL)
 """The trials that test all nodes in each round, so that the first failures already show the place.

@@ -19,8 +19,8 @@ from typing import NamedTuple
 from canary.events import UNKNOWN, Rate, Route
 from canary.judge.incident.symptom import Symptom
 from canary.judge.ledger.calls import CALL_RULES
+from canary.judge.place.controls import SAME_TIME_S
 from canary.judge.place.scope import Cells
-from canary.judge.place.shown import SAME_TIME_S
 from canary.judge.record.history import TrialHistory
 from canary.judge.record.last_change import last_change, last_stretch
 from canary.judge.record.trial_record import TrialRecord

@@ -10,9 +10,11 @@ from msgspec.structs import replace
 
 from canary.events import ASPECTS, Rate, Rule, Scope
 from canary.judge.incident.symptom import Symptom
+from canary.judge.place.controls import STRAY_SHARE
 from canary.judge.place.explain import explain
+from canary.judge.place.place import WORKING_SHARE
 from canary.judge.place.scope import Cells, covers, fit, loss_of, matches, rated, rule_set
-from canary.judge.place.shown import STRAY_SHARE, WORKING_SHARE, ShownPlaces
+from canary.judge.place.shown import ShownPlaces
 from canary.judge.record.last_change import DIFFERENT
 from canary.judge.record.rates import contrast
 from canary.judge.record.trial_record import TrialRecord, cells_of

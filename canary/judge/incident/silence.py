@@ -9,7 +9,7 @@ from math import inf
 
 from canary.events import ASPECTS, Aspect
 from canary.judge.incident.symptom import Symptom
-from canary.judge.place.shown import SAME_TIME_S
+from canary.judge.place.controls import SAME_TIME_S
 from canary.judge.record.trial_record import TrialRecord
 
 DELIVERY_ASPECTS = (Aspect.LIVE, Aspect.SEND, Aspect.SESSION)

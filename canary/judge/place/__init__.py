@@ -4,7 +4,7 @@
 
 scope.py      what a scope is: the shortest conditions that separate the failed tests from the others
 explain.py    finds a scope by statistics. `cell_table.py` and `channels.py` are parts of that search
-shown.py      reduces a scope to what the tests have shown
+shown.py      reduces a scope to what the tests have shown. `controls.py` weighs the evidence for one place
 evident.py    the nodes that a few tests show, before the statistics have the evidence
 place.py      `Place`: the scope as lists of names, and what works. `failing_paths.py` reads each rule, and
               `incident_place.py` adds the nodes that are down, and the network

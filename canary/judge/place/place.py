@@ -32,9 +32,11 @@ from canary.events import (
 from canary.functions import TEXT
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.failing_paths import FailingPaths, is_between_nodes, joined_paths, rule_paths
-from canary.judge.place.shown import WORKING_SHARE
 from canary.judge.place.suspects import explanations, is_whole_shard
 from canary.judge.record.results.rows import ACTIVITIES
+
+WORKING_SHARE = 0.02
+"""The tests outside a place work if at most this share of them has failed."""
 
 
 class Place(Struct, frozen=True):
@@ -89,17 +91,16 @@ def scope_place(
 ) -> Place:
     """Return the place of a scope. The `rows` only show whether all other tests work."""
     rules = [rule for rule in scope.rules if rule.conjunctions and not _is_in_pattern(rule, pattern)]
-    # A rule's failed tests name the nodes of only one end.
-    is_half_named = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
+    names_only_one_end = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
     paths_by_rule = [rule_paths(rule, kind, topology, function) for rule in rules]
     place = Place(
         joined_paths(paths for paths in paths_by_rule if paths is not None),
         has_rivals=any(len(explanations(rule)) > 1 for rule in rules),
         pattern=pattern,
-        has_unnamed_end=is_half_named and topology.is_balanced,
+        has_unnamed_end=names_only_one_end and topology.is_balanced,
     )
-    are_rows_within = all(_is_within(row, kind, place) for row in rows if row.hurts)
-    return replace(place, others_work=are_rows_within and _works_outside(scope, place))
+    explains_all_rows = all(_explains_row(place, kind, row) for row in rows if row.hurts)
+    return replace(place, others_work=explains_all_rows and _works_outside(scope, place))
 
 
 def _is_in_pattern(rule: Rule, pattern: Pattern | None) -> bool:
@@ -129,27 +130,36 @@ def _works_outside(scope: Scope, place: Place) -> bool:
     return is_limited and scope.outside.total > 0 and scope.outside.share <= WORKING_SHARE
 
 
-def _is_within(row: ResultRow, kind: Kind, place: Place) -> bool:
-    """Return True if the failures of a row may all be at `place`. Otherwise, not all other tests work.
-
-    `place` was found for the failures of `kind`. The row may be that of `kind`, or of another activity.
-    """
+def _explains_row(place: Place, kind: Kind, row: ResultRow) -> bool:
+    """Return True if all failures of `row` may be at `place`, which was found for the failures of `kind`."""
     if row.alarm is RowAlarm.OTHER:
         return False  # another incident reports these failures
-    # `CALL_RULES` has the aspects of new connections and reads. Behind a load balancer, their rows have no
-    # `node_pairs`, and at most the one `node` that their failures share.
-    has_the_failing_calls = row.kind is kind and ASPECTS[kind] in CALL_RULES
-    if has_the_failing_calls and place.nodes and not row.node_pairs:
-        # The row may have failures at nodes that the scope lacks: it counts a failed call at once, and the
+    if place.nodes and _has_calls_without_pairs(row, kind):
+        # The row may have failures at nodes that the place lacks: it counts a failed call at once, and the
         # scope does so only when no restart can explain it.
         return row.node is not None and row.node.name in place.nodes
     if row.activity is ACTIVITIES[kind]:  # the row has the same tests as the scope, so directions count
         return all(_may_include(place, sender, receiver) for sender, receiver in row.node_pairs)
-    if row.node_pairs and place.nodes:  # another activity, so a faulty node at either end is enough
+    return _explains_other_activity(place, row)
+
+
+def _has_calls_without_pairs(row: ResultRow, kind: Kind) -> bool:
+    """Return True if `row` has the failed calls of `kind`, and at most its `node` locates them.
+
+    *Calls* are attempts to connect and reads. Behind a load balancer, their rows have no `node_pairs`.
+    """
+    is_about_calls = ASPECTS[kind] in CALL_RULES
+    return is_about_calls and row.kind is kind and not row.node_pairs
+
+
+def _explains_other_activity(place: Place, row: ResultRow) -> bool:
+    """For example, return True if deliveries from node `a` fail, and the failed sends are at `a` too."""
+    if row.node_pairs and place.nodes:  # a faulty node at either end is enough
         return all(sender in place.nodes or receiver in place.nodes for sender, receiver in row.node_pairs)
     if row.alarm is RowAlarm.NONE:
         return True  # the failures have raised no alarm, and nothing shows them to be elsewhere
-    # Nothing locates these failures. The faulty nodes get a part of the calls, so they explain up to half.
+    # Nothing locates these failures. The faulty nodes get only a part of the tests, so they explain a
+    # failure rate of up to 50 %.
     return bool(place.nodes) and row.share <= 1 / 2
 
 

@@ -3,85 +3,31 @@
 `explain.py` compares failure rates and ignores time. If a whole chat stalls while its sessions happen to
 be old, it blames old sessions. So a node, a canary or a property is named only if other trials have worked at
 the same time. Builds are exempt: during a rollout, the difference between before and after is the evidence.
-`incident/diagnosis.py` passes each scope through `ShownPlaces`.
 
-    scope      the places where a failure shows, as rules
-    trial      the result of one test, such as a delivery
-    literal    one condition, such as `sender.node=a`
-    place      literals that must all hold. The empty place means "everywhere"
-    property   an attribute that is no location: the channel, size or text, or the age of the session
-    cells      the failure rate of each combination of labels
-    rest       of one literal: the trials that meet the other literals of the place, and no place of the scope
-    control    the first trial of the rest at or after a failure in the place
-
-A place is *shown* if the controls of each of its literals have worked. For example, `sender.node=a &
-size=large` needs large messages through other nodes, and smaller messages through `a`, that arrived while the
-large ones through `a` did not.
+A *place* is a set of conditions, such as `sender.node=a & size=large`. The empty place means "everywhere". A
+*property* is an attribute that is no location, such as the size. `controls.py` decides whether some trials
+*show* a place. This module remembers that, and applies it to the scopes of `incident/diagnosis.py`.
 """
 
-from bisect import bisect_left
-from collections import defaultdict
 from collections.abc import Iterable, Sequence, Set
-from statistics import fmean
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
+from canary.events import ASPECTS, Conjunction, Kind, Scope
+from canary.judge.place.controls import is_everywhere, is_place_shown, properties_in
 from canary.judge.place.explain import explain
-from canary.judge.place.scope import PROPERTIES, Cells, matches, outside, rated
-from canary.judge.record.rates import NEARLY_ALL, contrast
+from canary.judge.place.scope import Cells, rated
 from canary.judge.record.trial_record import TrialRecord
-
-END_ATTRIBUTES = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
-"""The attributes about the canaries and the nodes at the two ends of a route."""
-
-CONTROLS_MIN = dict.fromkeys(PROPERTIES, 3) | dict.fromkeys(END_ATTRIBUTES, 1)
-"""How many controls a literal on each attribute needs. Other attributes, such as builds, need none.
-
-Properties need more, because they change with time, and so coincide with a stall more easily."""
-
-REST_SHARE_MAX = 1 / 3
-"""The controls have worked if their failure rate is at most this part of the rate inside the place."""
-
-WORKING_SHARE = 0.02
-"""For other modules: the tests outside a place work if at most this share of them has failed."""
-
-SLOW_REST_MAX = 0.1
-"""A slowdown is limited to a kind of message only if less than this share of the others is slow."""
-
-STRAY_SHARE = 0.2
-"""The rest still counts as working while it has at most this many failures for each failure inside the place.
-Those are strays, such as the normal loss."""
-
-EVIDENCE_MIN = 5.0
-"""The `contrast` that a literal needs: the log-likelihood ratio of separate failure rates for the place and
-for the rest, to one rate for both. Four failures inside against four successes of the rest reach it."""
-
-CLEAR_CUT_EVIDENCE_MIN = 2.7
-"""The same for a literal on one of the `END_ATTRIBUTES`, if all trials of the place have failed. Two failures
-against two successes reach it."""
-
-SAME_TIME_S = 0.05
-"""Trials whose due times differ by less than this are simultaneous, such as the probes of one round."""
-
-
-class _HeartbeatResult(NamedTuple):
-    """One heartbeat. It counts only once as evidence, because one loss fails at all its receivers."""
-
-    due_at: float
-    share: float
-    """The share of its receivers at which it has failed."""
-
-
-_Results = Sequence[_HeartbeatResult]
 
 
 class ShownPlaces:
-    """Decides which places of one kind of failure are shown, and remembers them.
+    """The places of one kind of failure that are shown.
 
-    Pass a scope to `with_shown_properties`, and its result to `shown_part`. `tolerated` is the failure rate
-    of a healthy shard. `carried` is the scope from an earlier run, whose places count as shown.
+    Pass a scope to `with_shown_properties`, and its result to `shown_part`. In both, `trials` are the
+    evidence, and `cells` have the failure rate of each combination of labels.
+
+    `tolerated` is the failure rate of a healthy shard. `carried` is the scope from an earlier run, whose
+    places count as shown.
     """
 
     def __init__(self, kind: Kind, tolerated: float, carried: Scope) -> None:
@@ -102,8 +48,8 @@ class ShownPlaces:
         """Return `scope` if its places with properties are shown. Else find one without those properties."""
         unshown: set[str] = set()
         for place in scope.places:
-            if _properties(place) and not self._review(place, scope, trials):
-                unshown |= _properties(place)
+            if properties_in(place) and not self._check_and_remember(place, scope, trials):
+                unshown |= properties_in(place)
         if not unshown:
             return scope
         return explain(cells, self._tolerated, ASPECTS[self._kind], unshown)
@@ -117,144 +63,33 @@ class ShownPlaces:
         rules = []
         for rule in scope.rules:
             best, *equivalents = rule.conjunctions
-            if not self._review(best, scope, trials):
+            if not self._check_and_remember(best, scope, trials):
                 continue
             kept = [best]
             for place in equivalents:
-                adds_no_property = _properties(place) <= _properties(best)
-                if adds_no_property or self._review(place, scope, trials):
+                adds_no_property = properties_in(place) <= properties_in(best)
+                if adds_no_property or self._check_and_remember(place, scope, trials):
                     kept.append(place)
             rules.append(replace(rule, conjunctions=tuple(kept)))
         shown = Scope(tuple(rules), scope.outside)
         return shown if len(rules) == len(scope.rules) else rated(shown, cells)
 
-    def _review(self, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord]) -> bool:
+    def _check_and_remember(self, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord]) -> bool:
         """Return True if a place is shown, and remember the result.
 
         A place without properties stays shown until `forget`. A place with properties is checked again,
-        because the rest may have begun to fail.
+        because the other trials may have begun to fail.
         """
-        if place in self._shown and not _properties(place):
+        was_shown = place in self._shown
+        if was_shown and not properties_in(place):
             return True
         if place:
-            to_show = [(name, value) for name, value in place if name in CONTROLS_MIN]
-            is_shown = all(self._is_literal_shown(place, literal, scope, trials) for literal in to_show)
+            is_shown = is_place_shown(self._kind, place, scope, trials, was_shown)
         else:
-            is_shown = self._is_everywhere(trials)
+            are_all_senders_tested = self._senders <= {trial.route.sender for trial in trials}
+            is_shown = are_all_senders_tested and is_everywhere(self._kind, trials)
         if is_shown:
             self._shown.add(place)
         else:
             self._shown.discard(place)
         return is_shown
-
-    def _is_everywhere(self, trials: Sequence[TrialRecord]) -> bool:
-        """Return True if the trials show that the failure is not limited to some nodes.
-
-        Each tested node must have failed as sender and as receiver, and no node may be in all failures
-        unless it is in all trials. If the nodes have no names, nearly all trials must have failed.
-        """
-        if not self._senders <= {trial.route.sender for trial in trials}:
-            return False
-        failed = [trial for trial in trials if trial.shows(self._kind)]
-        tested_ends = _named_ends(trials)
-        if not tested_ends:
-            return len(failed) >= NEARLY_ALL * len(trials)
-        return _named_ends(failed) == tested_ends and _nodes_in_all(failed) == _nodes_in_all(trials)
-
-    def _is_literal_shown(
-        self, place: Conjunction, literal: Literal, scope: Scope, trials: Sequence[TrialRecord]
-    ) -> bool:
-        """Return True if the rest of one literal of `place` has worked while the place failed."""
-        attribute, _ = literal
-        wider_place = tuple(condition for condition in place if condition != literal)
-        tested = {trial.labels for trial in trials}
-        in_wider_place = {labels for labels in tested if matches(wider_place, labels)}
-        in_place = {labels for labels in in_wider_place if matches(place, labels)}
-        if attribute == "session" and _may_be_node_of_session(place, in_place):
-            return False
-        inside = self._results(trials, in_place)
-        rest = self._results(trials, outside(scope.places, in_wider_place))
-        blames_property_for_slowdown = self._kind is Kind.LATE and attribute in PROPERTIES
-        if blames_property_for_slowdown and _rate(rest).share >= SLOW_REST_MAX:
-            return False
-        if place in self._shown and not _fails_too(rest, inside):
-            return True  # earlier controls have shown it, and nothing contradicts them
-        controls = _controls(inside, rest)
-        if not _have_worked(controls, inside, attribute):
-            return False
-        return _is_beyond_chance(inside, rest, controls, attribute)
-
-    def _results(self, trials: Iterable[TrialRecord], labels: Set[Labels]) -> list[_HeartbeatResult]:
-        """Return the result of each heartbeat or other trial with these labels, oldest first."""
-        by_heartbeat = defaultdict[tuple[float, str], list[bool]](list)
-        for trial in trials:
-            if trial.labels in labels:
-                by_heartbeat[trial.due_at, trial.route.sender].append(bool(trial.shows(self._kind)))
-        return sorted(
-            _HeartbeatResult(due_at, failed.count(True) / len(failed))
-            for (due_at, _), failed in by_heartbeat.items()
-        )
-
-
-def _fails_too(rest: _Results, inside: _Results) -> bool:
-    return _rate(rest).missed > STRAY_SHARE * _rate(inside).missed
-
-
-def _have_worked(controls: _Results, inside: _Results, attribute: str) -> bool:
-    """Return True if there are enough controls, and they have failed much less often than the place."""
-    if len(controls) < CONTROLS_MIN[attribute]:
-        return False
-    control_share = fmean(control.share for control in controls)
-    return control_share <= REST_SHARE_MAX * fmean(result.share for result in inside)
-
-
-def _is_beyond_chance(inside: _Results, rest: _Results, controls: _Results, attribute: str) -> bool:
-    """Return True if the place has failed more often than the rest, by more than chance explains."""
-    inside_rate = _rate(inside)
-    if _fails_too(rest, inside):
-        # Only the controls are compared. The rest may have all its successes at times when nothing failed.
-        return contrast(inside_rate, _rate(controls)) >= EVIDENCE_MIN
-    is_clear_cut = inside_rate.share == 1 and attribute in END_ATTRIBUTES
-    return contrast(inside_rate, _rate(rest)) >= (CLEAR_CUT_EVIDENCE_MIN if is_clear_cut else EVIDENCE_MIN)
-
-
-def _may_be_node_of_session(place: Conjunction, in_place: Set[Labels]) -> bool:
-    """Return True if a place blames the age of one receiver's session, while its node may be the cause.
-
-    That is so in two cases. If the node has no name, the canary's working session may be on another node. If
-    the place needs a second property, as in `session=old & size=large`, the node is the simpler explanation.
-    """
-    receivers = {labels.receiver for labels in in_place}
-    if len(receivers) != 1:
-        return False
-    (receiver,) = receivers
-    return receiver.node == UNKNOWN or len(_properties(place)) > 1
-
-
-def _controls(inside: _Results, rest: _Results) -> list[_HeartbeatResult]:
-    """Return the first result of `rest` at or after each failure of `inside`. Each is returned once."""
-    rest_times = [result.due_at for result in rest]
-    indexes = {bisect_left(rest_times, result.due_at - SAME_TIME_S) for result in inside if result.share}
-    return [rest[index] for index in indexes if index < len(rest)]
-
-
-def _rate(results: _Results) -> Rate:
-    failed = [result for result in results if result.share]
-    return Rate(len(failed), len(results))
-
-
-def _properties(place: Conjunction) -> set[str]:
-    return {name for name, _ in place if name in PROPERTIES}
-
-
-def _named_ends(trials: Iterable[TrialRecord]) -> set[tuple[str, str]]:
-    """Return each named node of these trials, with the end at which it was."""
-    ends = set()
-    for sender, receiver in {trial.labels.nodes for trial in trials}:
-        ends |= {("sender", sender), ("receiver", receiver)}
-    return {(end, node) for end, node in ends if node != UNKNOWN}
-
-
-def _nodes_in_all(trials: Iterable[TrialRecord]) -> set[str]:
-    """Return the nodes that each of these trials has used, at either end."""
-    return set.intersection(*(set(trial.labels.nodes) for trial in trials))

@@ -1,0 +1,194 @@
+"""Decides whether trials *show* a place: whether others have worked while those in the place failed.
+
+    trial      the result of one test, such as a delivery
+    literal    one condition, such as `sender.node=a`
+    place      literals that must all hold. A scope lists the places of a failure
+    property   an attribute that is no location: the channel, size or text, or the age of the session
+
+Each literal is checked alone. For example, take `size=large` in the place `sender.node=a & size=large`:
+
+    inside     the large messages through `a`
+    rest       the smaller messages through `a`, unless they are in another place of the scope
+    controls   for each failure inside, the first trial of the rest at that time or later
+
+The literal is shown if its controls have worked, and the difference is beyond chance.
+"""
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable, Sequence, Set
+from statistics import fmean
+from typing import NamedTuple
+
+from canary.events import UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
+from canary.judge.place.scope import PROPERTIES, matches, outside
+from canary.judge.record.rates import NEARLY_ALL, contrast
+from canary.judge.record.trial_record import TrialRecord
+
+END_ATTRIBUTES = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
+"""The attributes about the canaries and the nodes at the two ends of a route."""
+
+CONTROLS_MIN = dict.fromkeys(PROPERTIES, 3) | dict.fromkeys(END_ATTRIBUTES, 1)
+"""How many controls a literal on each attribute needs. Other attributes, such as builds, need none.
+
+Properties need more, because they change with time, and so coincide with a stall more easily."""
+
+REST_SHARE_MAX = 1 / 3
+"""The controls have worked if their failure rate is at most this part of the rate inside the place."""
+
+SLOW_REST_MAX = 0.1
+"""A slowdown is limited to a kind of message only if less than this share of the others is slow."""
+
+STRAY_SHARE = 0.2
+"""The rest still counts as working while it has at most this many failures for each failure inside the place.
+Those are strays, such as the normal loss."""
+
+EVIDENCE_MIN = 5.0
+"""The `contrast` that a literal needs: the log-likelihood ratio of separate failure rates for the place and
+for the rest, to one rate for both. Four failures inside against four successes of the rest reach it."""
+
+CLEAR_CUT_EVIDENCE_MIN = 2.7
+"""The same for a literal on one of the `END_ATTRIBUTES`, if all trials of the place have failed. Two failures
+against two successes reach it."""
+
+SAME_TIME_S = 0.05
+"""Trials whose due times differ by less than this are simultaneous, such as the probes of one round."""
+
+
+class _HeartbeatResult(NamedTuple):
+    """One heartbeat. It counts only once as evidence, because one loss fails at all its receivers."""
+
+    due_at: float
+    share: float
+    """The share of its receivers at which it has failed."""
+
+
+_Results = Sequence[_HeartbeatResult]
+
+
+def is_place_shown(
+    kind: Kind, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord], was_shown: bool
+) -> bool:
+    """Return True if each literal of `place` that needs controls is shown.
+
+    If the place `was_shown` by earlier trials, it needs no new controls while the rest works.
+    """
+    to_show = [(name, value) for name, value in place if name in CONTROLS_MIN]
+    return all(_is_literal_shown(kind, literal, place, scope, trials, was_shown) for literal in to_show)
+
+
+def is_everywhere(kind: Kind, trials: Sequence[TrialRecord]) -> bool:
+    """Return True if the trials show that the failure is not limited to some nodes.
+
+    Each tested node must have failed as sender and as receiver, and no node may be in all failures unless it
+    is in all trials. If the nodes have no names, nearly all trials must have failed.
+    """
+    failed = [trial for trial in trials if trial.shows(kind)]
+    tested_ends = _named_ends(trials)
+    if not tested_ends:
+        return len(failed) >= NEARLY_ALL * len(trials)
+    return _named_ends(failed) == tested_ends and _nodes_in_all(failed) == _nodes_in_all(trials)
+
+
+def properties_in(place: Conjunction) -> set[str]:
+    return {name for name, _ in place if name in PROPERTIES}
+
+
+def _is_literal_shown(
+    kind: Kind,
+    literal: Literal,
+    place: Conjunction,
+    scope: Scope,
+    trials: Sequence[TrialRecord],
+    was_shown: bool,
+) -> bool:
+    attribute, _ = literal
+    other_literals = tuple(condition for condition in place if condition != literal)
+    tested = {trial.labels for trial in trials}
+    comparable = {labels for labels in tested if matches(other_literals, labels)}
+    in_place = {labels for labels in comparable if matches(place, labels)}
+    if attribute == "session" and _may_be_node_of_session(place, in_place):
+        return False
+
+    inside = _results(kind, trials, in_place)
+    rest = _results(kind, trials, outside(scope.places, comparable))
+    blames_property_for_slowdown = kind is Kind.LATE and attribute in PROPERTIES
+    if blames_property_for_slowdown and _rate(rest).share >= SLOW_REST_MAX:
+        return False
+    if was_shown and not _fails_too(rest, inside):
+        return True
+
+    controls = _controls(inside, rest)
+    return _have_worked(controls, inside, attribute) and _is_beyond_chance(inside, rest, controls, attribute)
+
+
+def _results(kind: Kind, trials: Iterable[TrialRecord], labels: Set[Labels]) -> list[_HeartbeatResult]:
+    """Return the result of each heartbeat or other trial with these labels, oldest first."""
+    by_heartbeat = defaultdict[tuple[float, str], list[bool]](list)
+    for trial in trials:
+        if trial.labels in labels:
+            by_heartbeat[trial.due_at, trial.route.sender].append(bool(trial.shows(kind)))
+    return sorted(
+        _HeartbeatResult(due_at, failed.count(True) / len(failed))
+        for (due_at, _), failed in by_heartbeat.items()
+    )
+
+
+def _fails_too(rest: _Results, inside: _Results) -> bool:
+    return _rate(rest).missed > STRAY_SHARE * _rate(inside).missed
+
+
+def _have_worked(controls: _Results, inside: _Results, attribute: str) -> bool:
+    """Return True if there are enough controls, and they have failed much less often than the place."""
+    if len(controls) < CONTROLS_MIN[attribute]:
+        return False
+    control_share = fmean(control.share for control in controls)
+    return control_share <= REST_SHARE_MAX * fmean(result.share for result in inside)
+
+
+def _is_beyond_chance(inside: _Results, rest: _Results, controls: _Results, attribute: str) -> bool:
+    """Return True if the place has failed more often than the rest, by more than chance explains."""
+    inside_rate = _rate(inside)
+    if _fails_too(rest, inside):
+        # Only the controls are compared. The rest may have all its successes at times when nothing failed.
+        return contrast(inside_rate, _rate(controls)) >= EVIDENCE_MIN
+    is_clear_cut = inside_rate.share == 1 and attribute in END_ATTRIBUTES
+    return contrast(inside_rate, _rate(rest)) >= (CLEAR_CUT_EVIDENCE_MIN if is_clear_cut else EVIDENCE_MIN)
+
+
+def _may_be_node_of_session(place: Conjunction, in_place: Set[Labels]) -> bool:
+    """Return True if a place blames the age of one receiver's session, while its node may be the cause.
+
+    That is so in two cases. If the node has no name, the canary's working session may be on another node. If
+    the place needs a second property, as in `session=old & size=large`, the node is the simpler explanation.
+    """
+    receivers = {labels.receiver for labels in in_place}
+    if len(receivers) != 1:
+        return False
+    (receiver,) = receivers
+    return receiver.node == UNKNOWN or len(properties_in(place)) > 1
+
+
+def _controls(inside: _Results, rest: _Results) -> list[_HeartbeatResult]:
+    """Return the first result of `rest` at or after each failure of `inside`. Each is returned once."""
+    rest_times = [result.due_at for result in rest]
+    indexes = {bisect_left(rest_times, result.due_at - SAME_TIME_S) for result in inside if result.share}
+    return [rest[index] for index in indexes if index < len(rest)]
+
+
+def _rate(results: _Results) -> Rate:
+    failed = [result for result in results if result.share]
+    return Rate(len(failed), len(results))
+
+
+def _named_ends(trials: Iterable[TrialRecord]) -> set[tuple[str, str]]:
+    """Return each named node of these trials, with the end at which it was."""
+    ends = set()
+    for sender, receiver in {trial.labels.nodes for trial in trials}:
+        ends |= {("sender", sender), ("receiver", receiver)}
+    return {(end, node) for end, node in ends if node != UNKNOWN}
+
+
+def _nodes_in_all(trials: Iterable[TrialRecord]) -> set[str]:
+    """Return the nodes that each of these trials has used, at either end."""
+    return set.intersection(*(set(trial.labels.nodes) for trial in trials))
