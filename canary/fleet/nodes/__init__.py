@@ -7,10 +7,10 @@ modules to the fleet.
   with `kubernetes_api`). `sources` chooses between them.
 * `known` records the name of the node at each address, and which nodes have left or returned. `listing`
   reports that to the judge.
-* `seats` decides on which address each `seat` belongs, with `turns`, and `moves` carries that out.
+* `seats` decides on which address each `seat` belongs, with `next_seat`, and `moves` carries that out.
   `seat_failures` counts the failures that keep a canary on its node.
-* `routing` leads the driver's connections there, with `preparation`, `attempts` and `sessions`. `failures`
-  decides which errors count.
+* `routing` leads the driver's connections there, with `preparing_node`, `session_opening` and `sessions`.
+  `failures` decides which errors count.
 * `rollout` finds out whether a rollout has disturbed a spot check.
 """
 

@@ -36,10 +36,10 @@ from canary.drivers.driver import as_direct
 from canary.drivers.net.pinning import PIN, Pin
 from canary.drivers.probes import Performed, ProbeDriver
 from canary.events import UNKNOWN, Canary
-from canary.fleet.nodes.attempts import handle_failed_attempt, open_session
 from canary.fleet.nodes.failures import failures_of_node, raise_if_left
 from canary.fleet.nodes.node_list import NodeList
-from canary.fleet.nodes.preparation import Preparation
+from canary.fleet.nodes.preparing_node import Preparation
+from canary.fleet.nodes.session_opening import handle_failed_attempt, open_session
 from canary.fleet.nodes.sessions import Occupants, RoutedHeartbeats, RoutedSignals
 
 PREPARATIONS = ("prepare", "prepare_probes")

@@ -12,7 +12,7 @@ there are more nodes than that. The rules, in this order:
 4.  The seats of the reserve, which have only a canary, fill the addresses that the others leave vacant.
 
 A seat with failures takes no turn, because the incident would end while the fault lasts. The exception is
-a failure of all seats: one of them then looks for a node that works. `turns.py` decides that.
+a failure of all seats: one of them then looks for a node that works. `next_seat.py` decides that.
 
 `ShardMoves` applies the rules once a second. `Seating` only assigns the addresses, and the caller then moves
 the sessions. Other modules record the `state`, the `build` and the failures of each `Seat`.
@@ -24,8 +24,8 @@ from math import inf
 from random import Random
 from typing import NamedTuple
 
+from canary.fleet.nodes.next_seat import next_to_move
 from canary.fleet.nodes.seat import Seat
-from canary.fleet.nodes.turns import next_to_move
 
 MIN_STAY_S = 8.0
 """The shortest stay on a node before a turn.
