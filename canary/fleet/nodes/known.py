@@ -1,5 +1,7 @@
 """Records which node is at each address, and which have left or returned. It does no input or output.
 
+A *source*, DNS or Kubernetes, is asked again and again. Each *answer* lists the addresses of the nodes.
+
 The judge must distinguish a pod that has crashed from one that a rollout has retired, and a list does not
 show why a pod has left. But a pod that has crashed, or was not ready, returns with its address, and a
 retired one does not.
@@ -15,6 +17,7 @@ A node has returned if it opens a session with the same address, name and build 
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 
 STALE_S = 35.0
 """An answer of DNS may be this old: CoreDNS usually caches it for 30 s, and canary asks every 2 s."""
@@ -22,6 +25,16 @@ STALE_S = 35.0
 KEPT_S = 900.0
 """A node is forgotten after this time outside the list. Kubernetes restarts a crashed container after five
 minutes at most."""
+
+
+class _Health(Enum):
+    """What has happened to a node since a session last opened on it."""
+
+    UP = auto()
+    CLOSED_SESSION = auto()
+    DOWN = auto()
+    """It has closed a session, and then did not answer or left the list. A node that answers with an error
+    still runs."""
 
 
 @dataclass(slots=True)
@@ -39,14 +52,37 @@ class _Node:
     up_at: float = 0.0
     """The time of its first session, or of its last return."""
     is_listed: bool = True
-
-    # What has happened since a session last opened on it.
     was_unlisted: bool = False
-    has_closed: bool = False
-    """It has closed a session."""
-    is_down: bool = False
-    """It has closed a session, and then did not answer or left the list. A node that answers with an error
-    still runs."""
+    """It has been missing from an answer since a session last opened on it."""
+    health: _Health = _Health.UP
+
+    def note_listed(self, now: float) -> None:
+        self.seen_at = now
+        self.is_listed = True
+
+    def note_unlisted(self, now: float) -> None:
+        if self.is_listed:
+            self.seen_at = now  # `KEPT_S` begins with the first answer that lacks it
+        self.is_listed = False
+        self.was_unlisted = True
+        self.has_joined = True  # `joined` names it if it is listed again
+        self.note_absent()
+
+    def note_absent(self) -> None:
+        """Record that it did not answer, or is not listed."""
+        if self.health is _Health.CLOSED_SESSION:
+            self.health = _Health.DOWN
+
+    def is_expired(self, now: float) -> bool:
+        return now > self.seen_at + KEPT_S
+
+    def is_returning(self, now: float) -> bool:
+        """Return whether a session that opens now, with the same name and build, shows a return."""
+        if self.health is _Health.DOWN:
+            return True
+        if now < self.up_at + STALE_S:
+            return False  # a DNS cache from before it came up may have left it out, although it was running
+        return self.was_unlisted and self.is_listed
 
 
 class KnownNodes:
@@ -73,31 +109,29 @@ class KnownNodes:
         """Record which addresses are listed now. Each has the name of its pod, or an empty text."""
         is_first_answer = not self._nodes
         for address, node in list(self._nodes.items()):
-            # `is_listed` is still that of the answer before. A node that is missing for the first time counts
-            # as seen until now, so `KEPT_S` begins here.
-            if address in pods or node.is_listed:
-                node.seen_at = now
-            node.is_listed = address in pods
-            if now > node.seen_at + KEPT_S:
-                del self._nodes[address]
-            elif not node.is_listed:
-                node.was_unlisted = True
-                node.has_joined = True  # `joined` names it if it is listed again
-                node.is_down = node.has_closed  # see `_Node.is_down`
-            elif node.pod != pods[address]:
-                self._displaced.append(self._nodes.pop(address))
-        self._displaced = [node for node in self._displaced if now <= node.seen_at + KEPT_S]
+            if address in pods:
+                node.note_listed(now)
+                if node.pod != pods[address]:  # the address gets a new `_Node` below
+                    self._displaced.append(self._nodes.pop(address))
+            else:
+                node.note_unlisted(now)
+                if node.is_expired(now):
+                    del self._nodes[address]
+        self._displaced = [node for node in self._displaced if not node.is_expired(now)]
         for address, pod in pods.items():
             if address not in self._nodes:
-                self._nodes[address] = _Node(pod, pod or address, now, has_joined=not is_first_answer)
+                self._nodes[address] = _Node(
+                    pod, name=pod or address, seen_at=now, has_joined=not is_first_answer
+                )
 
     def note_closed(self, address: str) -> None:
-        if node := self._nodes.get(address):
-            node.has_closed = True
+        node = self._nodes.get(address)
+        if node is not None and node.health is _Health.UP:
+            node.health = _Health.CLOSED_SESSION
 
     def note_unreachable(self, address: str) -> None:
         if node := self._nodes.get(address):
-            node.is_down = node.has_closed  # see `_Node.is_down`
+            node.note_absent()
 
     def note_session(self, address: str, name: str, build: str, now: float) -> None:
         """Record that a session has opened at an address, and whether its node has returned with that."""
@@ -106,24 +140,20 @@ class KnownNodes:
             return
         if (node.name, node.build) != (name, build):
             # It is the first session here, or that of a new node or build. None of these is a return.
-            self._nodes[address] = _Node(
-                node.pod, name, now, node.has_joined, build, up_at=now, is_listed=node.is_listed
-            )
-            return
-        node.seen_at = now
-        # In the first `STALE_S` after a pod has come up, a DNS cache from before that may leave it out
-        # although it runs. So it is no return if the pod is listed again within that time.
-        is_listed_again = node.was_unlisted and node.is_listed and now >= node.up_at + STALE_S
-        if node.is_down or is_listed_again:
+            node.name = name
+            node.build = build
+            node.up_at = now
+        elif node.is_returning(now):
             self._returned.append(name)
             node.up_at = now
-        node.was_unlisted = node.has_closed = node.is_down = False
+        node.seen_at = now
+        node.was_unlisted = False
+        node.health = _Health.UP
 
     def joined(self) -> tuple[str, ...]:
         """Return the names of the listed nodes that were missing from any answer, such as the first."""
-        return tuple(
-            sorted({node.name for node in self._nodes.values() if node.is_listed and node.has_joined})
-        )
+        names = {node.name for node in self._nodes.values() if node.is_listed and node.has_joined}
+        return tuple(sorted(names))
 
     def left(self, in_use: Collection[str]) -> tuple[str, ...]:
         """Return the names of the nodes that are no longer listed, and whose addresses are not `in_use`.
