@@ -11,12 +11,25 @@ a row would stay on some two of them with a chance of at most 3 * (2/3) ** n. At
 
 from collections.abc import Iterable
 from math import comb
+from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
 
 CHANCE = 1e-6
 """A node is out of reach once the chance is below this that an even balancer misses it so often in a row."""
+
+
+class _Streak(NamedTuple):
+    """The latest sessions, which have all landed on the `node_count` nodes that were met last."""
+
+    node_count: int
+    length: int
+    """The number of these sessions. No other node was met during them."""
+
+    def chance(self, all_nodes: int) -> float:
+        """Return an upper bound of its chance behind an even balancer with `all_nodes` nodes."""
+        return comb(all_nodes, self.node_count) * (self.node_count / all_nodes) ** self.length
 
 
 class Census:
@@ -46,25 +59,32 @@ class Census:
         for met_node in (*occupied, node):
             self._met_in.pop(met_node, None)
             put_bounded(self._met_in, met_node, self._sessions, NODES_MAX)
-        is_complete = self._drop_missed_nodes()
+        streak = self._improbable_streak()
+        if streak is not None:
+            self._drop_nodes_outside(streak)
         if len(self._met_in) >= self._min_nodes:
             self.has_enough = True
-        elif is_complete:
+        elif streak is not None:  # it rules out the unknown nodes too
             self.has_enough = False
 
-    def _drop_missed_nodes(self) -> bool:
-        """Forget the nodes that the latest sessions rule out.
+    def _improbable_streak(self) -> _Streak | None:
+        """Return the streak with the fewest nodes that is too long to be chance, if there is one."""
+        all_nodes = max(self._min_nodes, len(self._met_in))
+        return next((streak for streak in self._streaks() if streak.chance(all_nodes) < CHANCE), None)
 
-        Return True if these sessions also rule out every unknown node, so that `_met_in` is complete.
+    def _streaks(self) -> list[_Streak]:
+        """Return the streak on the latest node, that on the latest two, and so on up to all known nodes.
+
+        For example, the sessions `c a b a b b` end in a streak of 2 on `b`, one of 5 on `a` and `b`, and one
+        of 6 on all three.
         """
-        expected = max(self._min_nodes, len(self._met_in))
         latest_first = [*reversed(self._met_in.values()), self._others_met_in]
-        for newer_nodes, met_in in enumerate(latest_first):
-            # All sessions since `met_in` have landed on only `newer_nodes` of the `expected` nodes.
-            sessions = self._sessions - met_in
-            chance = comb(expected, newer_nodes) * (newer_nodes / expected) ** sessions
-            if chance < CHANCE:
-                self._met_in = dict(list(self._met_in.items())[-newer_nodes:])
-                self._others_met_in = met_in
-                return True
-        return False
+        streaks = []
+        for node_count in range(1, len(self._met_in) + 1):
+            other_node_met_in = latest_first[node_count]
+            streaks.append(_Streak(node_count, length=self._sessions - other_node_met_in))
+        return streaks
+
+    def _drop_nodes_outside(self, streak: _Streak) -> None:
+        self._met_in = dict(list(self._met_in.items())[-streak.node_count :])
+        self._others_met_in = self._sessions - streak.length
