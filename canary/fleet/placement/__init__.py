@@ -12,7 +12,9 @@ census.py       whether there are `min_nodes`
 occupancy.py    collects these facts for the canaries of one region on one shard
 goals.py        why a candidate is opened
 searches.py     which canary opens a candidate, and which node it looks for
-search_pace.py  when it may do so
+vacancies.py    the same for the nodes without a canary
+turn_taking.py  the same for the moves from node to node
+search_pace.py  when a candidate may open
 placement.py    opens the candidates, and accepts or declines them
 sends.py        spreads the HTTP connections of the senders
 placements.py   runs all this for a fleet

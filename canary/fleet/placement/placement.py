@@ -144,7 +144,7 @@ class SessionPlacement:
 
     def _evaluate_regular_renewal(self, client: Client, node: str) -> bool:
         occupancy = self.occupancy
-        if self._searches.takes_turns() and not occupancy.has_stayed(client):
+        if self._searches.turn_taking.is_needed() and not occupancy.has_stayed(client):
             return False  # a turn has brought it to its node, which it has not tested for long enough
         if occupancy.may_renew_on(client, node):
             return True
