@@ -5,31 +5,33 @@ the probes has one `Role` at one entry. So a chat that fails for a share of its 
 functions failed on some nodes. Therefore a user whose call or wait in a probe has failed gets an
 *account test*: it must connect, send a plain message and receive one.
 
-A failed test counts only if other users, the *controls*, pass the same test. The judge gets the result as a
-`Visited` (see `canary.judge.probes.accounts`). Its `can_send` and `can_receive` are each True, False, or None
-for "not tested". There are two kinds of controls, and one user of each kind must pass:
+The judge gets the result as a `Visited` (see `canary.judge.probes.accounts`). Its `can_send` and
+`can_receive` are each True, False, or None for "not tested". A failed test counts only if other users, the
+*controls*, pass the same test. One user of each required kind must pass:
 
-* *Counterparts* have the same task, usually at the other entries. They show that the chat works.
-* *Neighbours* are the senders at the user's own entry. They show that its node accepts messages.
+    kind           who                                    shows that              required
+    counterparts   same task, usually at other entries    the chat works          if there are any
+    neighbours     the senders at the user's own entry    its node accepts sends  see `_controls_for`
 """
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple
 
 import trio
 from msgspec.structs import replace
 
 from canary.drivers import DriverError
-from canary.drivers.probes import Delete, FunctionOff, Notice, Post
-from canary.events import Visited
+from canary.drivers.probes import Delete, FunctionOff, Notice, Performed, Post
+from canary.events import Canary, Visited
 from canary.fleet.probes.batch import TeamEntry, action_fields
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.steps.parts import TARGET_S, await_signal, probe_text
 from canary.fleet.probes.users import ProbeUser
 from canary.functions import Role
 
-AGAIN_S = 120.0
+COOLDOWN_S = 120.0
 """The time until a user that has passed may be tested again."""
 
 RECHECK_S = 20.0
@@ -42,6 +44,20 @@ SENDERS = (Role.PROBER, Role.PEER)
 """The users that must send in their test. Both roles are members of the team's common channel."""
 RECEIVERS = (*SENDERS, Role.READER, Role.IDLE, Role.LONG_IDLE)
 """The users whose probes need events on their session. The others only have to connect."""
+
+
+class _TestMessage(NamedTuple):
+    """A test message that the chat has accepted."""
+
+    sender: ProbeUser
+    action_id: str
+    channel: str
+    posted: Performed
+
+
+class _Controls(NamedTuple):
+    counterparts: list[ProbeUser]
+    neighbours: list[ProbeUser]
 
 
 class AccountTests:
@@ -68,26 +84,26 @@ class AccountTests:
             for role, user in entry.users.items():
                 self._entry_of[user] = entry
                 self._role_of[user] = role
-        self._busy: set[ProbeUser] = set()
-        """The users that are being tested, or have passed within `AGAIN_S`."""
+        self._not_due: set[ProbeUser] = set()
+        """The users that are being tested, or have passed within `COOLDOWN_S`."""
         self._numbers = count()
 
     def is_due(self, user: ProbeUser) -> bool:
         """Return True if the user is one of this team, and was not tested lately."""
-        return user in self._entry_of and user not in self._busy
+        return user in self._entry_of and user not in self._not_due
 
     async def follow(self, user: ProbeUser) -> None:
-        """Test a user until it no longer fails as an account, and then let `AGAIN_S` pass."""
+        """Test a user. After a confirmed failure, go on until it passes. Then wait for `COOLDOWN_S`."""
         if not self.is_due(user):
             return
-        self._busy.add(user)
+        self._not_due.add(user)
         try:
             result = await self._test_with_controls(user)
             if result.has_failed:
                 await self._repeat_until_passed(user, result)
-            await trio.sleep(AGAIN_S)
+            await trio.sleep(COOLDOWN_S)
         finally:
-            self._busy.remove(user)
+            self._not_due.remove(user)
 
     async def _repeat_until_passed(self, user: ProbeUser, result: Visited) -> None:
         """Report a failed test, and all further ones up to the first that the user passes."""
@@ -104,9 +120,9 @@ class AccountTests:
         result = await self._test(user)
         if not result.has_failed:
             return result
-        if result.can_send:
-            # It can send, but receives nothing. If the controls receive nothing either, this test is not
-            # judged. The judge must then find the cause with other accounts, so it gets the failure now.
+        if _only_fails_to_receive(result):
+            # If the controls receive nothing either, this test is not judged. The judge must then find the
+            # cause with other accounts, so it gets the failure now.
             self._tell(replace(result, is_unconfirmed=True))
         if await self._do_controls_confirm(user, result):
             return result
@@ -114,34 +130,35 @@ class AccountTests:
 
     async def _do_controls_confirm(self, user: ProbeUser, failure: Visited) -> bool:
         """Return True if other users show that the account is the cause, and not the chat or the node."""
-        counterparts = self._counterparts_of(user, failure)
-        neighbours = []
-        # A user that receives nothing needs no neighbours, because the canaries show whether its node
-        # delivers. A user that only cannot send does: its node may refuse messages in some channels.
-        receives_nothing = failure.can_receive is False
-        if not receives_nothing or not counterparts:
-            neighbours = [sender for sender in _senders_of(self._entry_of[user]) if sender is not user]
+        counterparts, neighbours = self._controls_for(user, failure)
         if not counterparts and not neighbours:
             return False
         if counterparts and not await self._any_passes(counterparts):
             return False
         if neighbours and not await self._any_passes(neighbours):
             return False
-        cannot_connect = failure.can_send is False and receives_nothing and not user.has_session
+        cannot_connect = not failure.can_send and not failure.can_receive and not user.has_session
         if cannot_connect and counterparts:
             # Its node may refuse all new sessions, while the canaries there keep their old ones.
             return await _is_refused_alone(user, counterparts)
         return True
 
+    def _controls_for(self, user: ProbeUser, failure: Visited) -> _Controls:
+        counterparts = self._counterparts_of(user, failure)
+        if counterparts and not failure.can_receive:
+            return _Controls(counterparts, neighbours=[])  # the canaries show whether its node delivers
+        # It has no counterparts, or it only fails to send. Its node may refuse messages in some channels.
+        return _Controls(counterparts, neighbours=_other_senders(self._entry_of[user], user))
+
     def _counterparts_of(self, user: ProbeUser, failure: Visited) -> list[ProbeUser]:
         """Return the controls with the user's task: usually those with its role at the other entries."""
         role = self._role_of[user]
-        if failure.can_send and role in SENDERS:
+        if _only_fails_to_receive(failure) and role in SENDERS:
             # It receives nothing in the common channel. All users of one role may fail by chance, so both
             # roles are controls. Those that have received most recently come first.
             counterparts = []
             for entry in self._entries:
-                counterparts += [sender for sender in _senders_of(entry) if sender is not user]
+                counterparts += _other_senders(entry, user)
             return sorted(counterparts, key=lambda control: control.inbox.last_at, reverse=True)
         return [entry.users[role] for entry in self._entries if entry is not self._entry_of[user]]
 
@@ -160,15 +177,15 @@ class AccountTests:
         try:
             if user.keeps_session:
                 await user.wait_for_session(began_at + SESSION_S)
-                return await self._exchange(user, began_at)
+                return await self._send_and_receive(user, began_at)
             async with user.lock, user.session():
-                return await self._exchange(user, began_at)
+                return await self._send_and_receive(user, began_at)
         except (NotJudged, FunctionOff):
             return _unjudged(user, began_at)
         except DriverError as error:
             return _result(user, began_at, can_send=False, can_receive=False, error=str(error))
 
-    async def _exchange(self, user: ProbeUser, began_at: float) -> Visited:
+    async def _send_and_receive(self, user: ProbeUser, began_at: float) -> Visited:
         """Test a user that has a session. What its role does not need counts as working."""
         role = self._role_of[user]
         can_send = True
@@ -176,17 +193,18 @@ class AccountTests:
         error = ""
         if self._can_post and role in SENDERS:
             try:
-                await self._post(user, receiver=None)
+                message = await self._post(user, addressee=None)
+                await self._delete(message)
             except FunctionOff:
-                raise
+                raise  # it is a `DriverError`, but no failure of the account
             except DriverError as refusal:
                 can_send = False
                 error = str(refusal)
         if self._can_post and role in RECEIVERS:
-            can_receive = await self._receives(user)
+            can_receive = await self._test_receiving(user)
         return _result(user, began_at, can_send, can_receive, error)
 
-    async def _receives(self, user: ProbeUser) -> bool:
+    async def _test_receiving(self, user: ProbeUser) -> bool:
         """Return whether the user gets a message from the first other user that can send one."""
         for sender in self._senders_to(user):
             if sender is user or not sender.has_session:
@@ -194,7 +212,7 @@ class AccountTests:
             # While the user is marked as waiting, a probe that fails does not replace its silent session.
             # That would void the test.
             with suppress(DriverError), user.awaiting():
-                return await self._post(sender, user)
+                return await self._test_delivery(sender, user)
         raise NotJudged("no other user can send")
 
     def _senders_to(self, user: ProbeUser) -> list[ProbeUser]:
@@ -211,38 +229,41 @@ class AccountTests:
             senders += [entry.users[role] for role in roles if role in entry.users]
         return senders
 
-    async def _post(self, sender: ProbeUser, receiver: ProbeUser | None) -> bool:
-        """Send a message and delete it. Return False if it has not reached `receiver`."""
-        entry = self._entry_of[sender]
-        action_id = f"{self._epoch}.{sender.name}.test.{next(self._numbers)}"
-        if receiver is None or self._role_of[receiver] in SENDERS:
-            addressee = None
-            channel = entry.team.common
-        else:
-            addressee = receiver.canary
-            channel = entry.team.own_channel(addressee)
-        post = Post(*action_fields(action_id, channel), probe_text(action_id), to=addressee)
+    async def _test_delivery(self, sender: ProbeUser, receiver: ProbeUser) -> bool:
+        """Send a message, wait for it at `receiver`, and delete it. Return whether it has arrived."""
+        is_in_common_channel = self._role_of[receiver] in SENDERS
         since = trio.current_time()
+        message = await self._post(sender, addressee=None if is_in_common_channel else receiver.canary)
+        until = trio.current_time() + TARGET_S
+        signal = await await_signal(receiver, Notice.MESSAGE, message.posted.key, since, until)
+        receiver.idle_since = trio.current_time()
+        await self._delete(message)
+        if signal is None:
+            receiver.require_session(since)  # raises `NotJudged` if its session has ended or was replaced
+        return signal is not None
+
+    async def _post(self, sender: ProbeUser, addressee: Canary | None) -> _TestMessage:
+        """Send a message in the addressee's own channel or, without one, in the common channel."""
+        team = self._entry_of[sender].team
+        channel = team.common if addressee is None else team.own_channel(addressee)
+        action_id = f"{self._epoch}.{sender.name}.test.{next(self._numbers)}"
+        post = Post(*action_fields(action_id, channel), probe_text(action_id), to=addressee)
         await self._chat.wait_turn(sender.canary, post)
-        posted = await self._chat.perform(sender.canary, post)
-        has_arrived = True
-        if receiver is not None:
-            until = trio.current_time() + TARGET_S
-            signal = await await_signal(receiver, Notice.MESSAGE, posted.key, since, until)
-            has_arrived = signal is not None
-            receiver.idle_since = trio.current_time()
-        if entry.deletes:
-            deletion = Delete(*action_fields(f"{action_id}.1", channel), posted.ref)
-            with suppress(DriverError, NotJudged):  # the regular sweep deletes it later
-                await self._chat.wait_turn(sender.canary, deletion)
-                await self._chat.perform(sender.canary, deletion)
-        if receiver is not None and not has_arrived:
-            receiver.require_session(since)
-        return has_arrived
+        return _TestMessage(sender, action_id, channel, await self._chat.perform(sender.canary, post))
+
+    async def _delete(self, message: _TestMessage) -> None:
+        sender = message.sender
+        if not self._entry_of[sender].deletes:
+            return
+        deletion = Delete(*action_fields(f"{message.action_id}.1", message.channel), message.posted.ref)
+        with suppress(DriverError, NotJudged):  # the regular sweep deletes it later
+            await self._chat.wait_turn(sender.canary, deletion)
+            await self._chat.perform(sender.canary, deletion)
 
 
-def _senders_of(entry: TeamEntry) -> list[ProbeUser]:
-    return [entry.users[role] for role in SENDERS if role in entry.users]
+def _other_senders(entry: TeamEntry, user: ProbeUser) -> list[ProbeUser]:
+    senders = [entry.users[role] for role in SENDERS if role in entry.users]
+    return [sender for sender in senders if sender is not user]
 
 
 async def _is_refused_alone(user: ProbeUser, counterparts: Sequence[ProbeUser]) -> bool:
@@ -257,6 +278,10 @@ async def _is_refused_alone(user: ProbeUser, counterparts: Sequence[ProbeUser]) 
         if await counterpart.can_connect_at_entry_of(user):
             return True
     return False
+
+
+def _only_fails_to_receive(result: Visited) -> bool:
+    return result.can_send is True and result.can_receive is False
 
 
 def _has_passed(result: Visited) -> bool:
