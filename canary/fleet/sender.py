@@ -2,19 +2,23 @@
 
 A heartbeat is never sent twice: a retry would hide the fault that it is there to find.
 
-Begin at `Sender.send_due`, which `schedule.Schedule` calls when a heartbeat is due. Each period has
-several slots: one for the regular heartbeat, and the others for extra ones while a failure is suspected.
+Each period has several *slots*: one for the regular heartbeat, and the others for extra ones while a failure
+is suspected. `schedule.Schedule` calls `Sender.send_due` for a slot, and a heartbeat then takes these steps:
 
-The canary in whose schedule a heartbeat is due is its planned sender, and usually sends it. A carrier or a
-guest may send it instead:
+    send_due           moves on to the next slot, builds the heartbeat, and may skip it
+    _begin_send        reports `Sent`, and starts a task, so that a slow answer delays no other heartbeat
+    _send_and_report   runs in that task: calls the driver, and reports the answer
 
-* A carrier is a canary that the `Rota` chooses. It has a `Sender` of its own. There are carriers while a
-  shard has additional canaries on further nodes (the reserve), which share the planned heartbeats.
-* A guest is a spare account with a short session. It borrows the planned sender's `Sender` for one heartbeat.
+The canary in whose schedule a heartbeat is due is its *planned sender*. It always supplies the id, the due
+time and the `SendHistory`. But one of three accounts may send the heartbeat:
 
-The heartbeat's id, its due time and its entry in a `SendHistory` always belong to the planned sender. The
-account, the need for a session and the pause after a refusal belong to the canary that sends. A guest has
-its own account and session, and its refusal pauses no canary.
+    who                  through the `Sender` of   needs the session of   a refusal pauses
+    the planned sender   the planned sender        the planned sender     the planned sender
+    a carrier            the carrier               both                   the carrier
+    a guest              the planned sender        the guest              no canary
+
+A *carrier* is a canary that the `Rota` chooses, while the reserve serves further nodes and shares the planned
+heartbeats. A *guest* is a spare user on a visit, which sends one heartbeat.
 
 `answers` has the facts in which a send can end, and `send_limit` the reaction to a refusal.
 """
@@ -23,7 +27,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import trio
 from msgspec import structs
@@ -74,9 +78,8 @@ ReportOwnFault = Callable[[OwnFault], Awaitable[bool]]
 PART = "senders"
 """The name under which the supervisor counts the bugs in this module."""
 
-OUTLASTING_S = 5.0
-"""Longer than an idle connection is kept. `Sender.reconnect` requests a connection for a time this far
-ahead. The present one would not last until then, so the driver opens a new one."""
+BEYOND_IDLE_S = 5.0
+"""Longer than a driver keeps an idle connection."""
 
 
 class Throttle(Protocol):
@@ -122,8 +125,20 @@ class _Send:
     """The heartbeat with its report for other agents."""
     sent_at: float
     guest: GuestSend | None
-    history: SendHistory | None
-    """The history of the planned sender, which may be another canary."""
+    planned_history: SendHistory | None
+    """The history of the planned sender."""
+
+
+class _Skip(NamedTuple):
+    """Why a heartbeat is not sent."""
+
+    reason: str
+    excuse: Excuse | None
+
+
+_NO_SESSION = _Skip(NO_SESSION, Excuse.NO_SESSION)  # the last `Detached` has the cause
+_PAUSED = _Skip("the chat limits how often a user may send", None)
+_AGENT_LATE = _Skip(AGENT_LATE, Excuse.AGENT_LATE)
 
 
 class Sender:
@@ -240,7 +255,7 @@ class Sender:
             now = trio.current_time()
             while slot > 0 and self._timetable.due_at(slot - 1) + self._phase_s > now:
                 slot -= 1
-            self._move_to(slot)
+            self._move_to_slot(slot)
             self._schedule.add(self)
         self._is_suspect = is_suspect
 
@@ -257,7 +272,8 @@ class Sender:
         """Replace the HTTP connection of the sends, if the driver keeps one."""
         if self._connector is not None:
             self.accepted_in_a_row = 0
-            nursery.start_soon(self._connector.connect, trio.current_time() + OUTLASTING_S)
+            # The present connection would not last until that time, so the driver opens a new one.
+            nursery.start_soon(self._connector.connect, trio.current_time() + BEYOND_IDLE_S)
 
     def awaits_answer(self, sent_until: float) -> bool:
         """Return True if a heartbeat that was sent at `sent_until` or earlier has no answer yet."""
@@ -277,7 +293,7 @@ class Sender:
         self._phase_s = phase_s
         self._seq = 0
         self._carrier = self.rota.next_sender() if self.rota else None
-        self._move_to(0)
+        self._move_to_slot(0)
         schedule.add(self)
 
     async def finish(self) -> None:
@@ -287,26 +303,31 @@ class Sender:
             self._all_answered = trio.Event()
             await self._all_answered.wait()
 
-    def _move_to(self, slot: int) -> None:
+    # --- when a heartbeat is due, and who sends it ----------------------------------------------------------
+
+    def _move_to_slot(self, slot: int) -> None:
         """Make this slot the next one, and plan to open a connection ahead of it if none will be open.
 
         That is so if heartbeats are far apart, or if a carrier sends, which may have been idle for long.
         """
         self._slot = slot
         timetable = self._timetable
-        is_due = slot in timetable.slots() or timetable.goes_on()
-        self.due_at = timetable.due_at(slot) + self._phase_s if is_due else inf
+        if slot in timetable.slots() or timetable.goes_on():
+            self.due_at = timetable.due_at(slot) + self._phase_s
+        else:
+            self.due_at = inf
         if self._connector is None:
             return
-        if self._carrier is not None or timetable.gap_s(self._sends_extra) > AHEAD_S:
+        if self._carrier is not None or timetable.gap_s(self._wants_extra) > AHEAD_S:
             self._connector.due_at = self.due_at - AHEAD_S
             self._schedule.add(self._connector)
 
     @property
-    def _sends_extra(self) -> bool:
+    def _wants_extra(self) -> bool:
         return self._is_suspect and not self._limit.is_limited
 
-    def _may_send_extra(self) -> bool:
+    def _claim_extra(self) -> bool:
+        """Return whether an extra heartbeat may be sent now. If so, `throttle` has counted it."""
         # An unanswered send may be waiting in a queue of the chat, which an extra one would lengthen.
         if self._unanswered or not self._has_session():
             return False
@@ -321,24 +342,19 @@ class Sender:
         """
         timetable = self._timetable
         due_at = self.due_at
-        seq = self._seq
+        wants_extra = self._wants_extra
         slots_since_regular = self._slot % timetable.speedup
-        is_regular = slots_since_regular == 0
-        sends_extra = self._sends_extra
-        if sends_extra and not is_regular:
-            sends_extra = self._may_send_extra()
-        is_sent = is_regular or sends_extra
-        carrier = self._take_carrier() if is_sent else None
-        if sends_extra:
-            self._move_to(self._slot + 1)
-        else:
+        is_extra_slot = slots_since_regular > 0
+        if is_extra_slot and not (wants_extra and self._claim_extra()):
             # Jump to the next regular slot, because waking for each unused one would take CPU time.
-            self._move_to(self._slot - slots_since_regular + timetable.speedup)
-        if not is_sent:
+            self._move_to_slot(self._slot - slots_since_regular + timetable.speedup)
             return
+        carrier = self._take_carrier()
+        self._move_to_slot(self._slot + (1 if wants_extra else timetable.speedup))
 
         # From here on, `self` is the planned sender, and `sender` is the one that calls the driver.
         sender = carrier or self
+        seq = self._seq
         self._seq += 1
         heartbeat = Heartbeat(
             id=heartbeat_id(timetable.epoch, self._canary.name, seq),
@@ -349,91 +365,94 @@ class Sender:
             due_wall=due_at + timetable.wall_offset_s,
             shape=shape_of(self._canary.name, seq, timetable.channels),
         )
-        skip = sender._reason_to_skip(heartbeat, timetable.gap_s(sends_extra))
-        if skip is None:
-            if self._history is not None and carrier is not None and carrier._history is not None:
-                # Other agents see only the planned sender, so its report must name the carrier's node.
-                self._history.note_carrier(seq, carrier._history)
-            await sender._send(heartbeat, self._history, nursery)
-        else:
-            if self._history is not None:
-                self._history.skip(seq, due_at)
-            reason, cause = skip
-            await self._tell(Skipped(self._canary.name, seq, due_at, trio.current_time(), reason, cause))
+        history = self._history
+        skip = sender._reason_to_skip(heartbeat, timetable.gap_s(wants_extra))
+        if skip is not None:
+            if history is not None:
+                history.skip(seq, due_at)
+            now = trio.current_time()
+            await self._tell(Skipped(self._canary.name, seq, due_at, now, skip.reason, skip.excuse))
+            return
+        if history is not None and carrier is not None and carrier._history is not None:
+            # Other agents see only the planned sender, so its report must name the carrier's node.
+            history.note_carrier(seq, carrier._history)
+        await sender._begin_send(heartbeat, history, nursery)
 
     def _take_carrier(self) -> "Sender | None":
-        """Return the carrier of the heartbeat that is due, and let `rota` choose that of the next one.
-
-        Return None if this `Sender` must handle the heartbeat itself: a guest waits for it, this canary has
-        no session and must report the skip, or the carrier is not usable. A carrier is not usable if it has
-        lost its session since it was chosen, or if a guest waits for the carrier's own next heartbeat.
-        """
-        if self.rota is None or self._guest is not None or not self._has_session():
+        """Return the carrier of the heartbeat that is due, if any, and let `rota` choose the next one."""
+        if self.rota is None or self._guest is not None:
             return None
+        if not self._has_session():
+            return None  # this canary must report the skip
         carrier = self._carrier
         self._carrier = self.rota.next_sender()
-        if carrier is None or not carrier._has_session() or carrier._guest is not None:
-            return None
+        if carrier is None or not carrier._has_session():
+            return None  # it may have lost its session since it was chosen
+        if carrier._guest is not None:
+            return None  # that guest waits for the carrier's own next heartbeat
         return carrier
 
-    def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> tuple[str, Excuse | None] | None:
-        """Return why a heartbeat must not be sent, as a text and an `Excuse`. Return None to send it."""
+    def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> _Skip | None:
+        """Return None if the heartbeat may be sent. The next one is due `gap_s` after it."""
         now = trio.current_time()
         uses_own_account = self._guest is None
         if uses_own_account and not self._has_session():
             # A send to a node that is known to be down would measure its restart a second time.
-            return NO_SESSION, Excuse.NO_SESSION  # the last `Detached` has the cause
+            return _NO_SESSION
         if uses_own_account and now < self._limit.held_until:
-            return "the chat limits how often a user may send", None
-        # The agent is so late that the next heartbeat, `gap_s` after this one, is nearer than this one's due
-        # time. Without this rule, all heartbeats that were due during a stall would be sent together.
+            return _PAUSED
         if now - heartbeat.due_at > gap_s / 2:
-            return AGENT_LATE, Excuse.AGENT_LATE
+            # Otherwise all heartbeats that were due during a stall would be sent together.
+            return _AGENT_LATE
         return None
 
-    async def _send(self, heartbeat: Heartbeat, history: SendHistory | None, nursery: trio.Nursery) -> None:
-        """Report a heartbeat as sent, and start the task that sends it. `history` is the planned sender's."""
+    # --- the send, and its answer ---------------------------------------------------------------------------
+
+    async def _begin_send(
+        self, heartbeat: Heartbeat, planned_history: SendHistory | None, nursery: trio.Nursery
+    ) -> None:
         sent_at = trio.current_time()
-        if history is not None and self._guest is not None and self._canary.is_balanced:
-            history.note_elsewhere(heartbeat.seq)  # the guest may be on another node than this canary
-        message = history.add_report(heartbeat, sent_at) if history is not None else heartbeat
+        guest = self._guest
+        message = heartbeat
+        if planned_history is not None:
+            if guest is not None and self._canary.is_balanced:
+                planned_history.note_elsewhere(heartbeat.seq)  # the guest may be on another node
+            message = planned_history.add_report(heartbeat, sent_at)
         self._in_flight.add(heartbeat.id, sent_at)
         self._unanswered[heartbeat.id] = sent_at
-        guest = self._guest
-        self._guest = None
+        self._guest = None  # it sends only one heartbeat
         with isolated(PART) as guard:
             await self._tell(Sent(heartbeat, sent_at))
             if guest is not None:
                 await self._tell(SentAs(heartbeat.id, guest.user.name, sent_at, guest.node, guest.build))
         if guard.failed:
             self._in_flight.discard(heartbeat.id)
-            nursery.start_soon(self._void, heartbeat)
+            nursery.start_soon(self._report_bug, heartbeat)
             return
-        # In a task of its own, so that a slow answer does not delay the next heartbeat.
-        nursery.start_soon(self._send_and_wait, _Send(heartbeat, message, sent_at, guest, history))
+        nursery.start_soon(self._run_send_task, _Send(heartbeat, message, sent_at, guest, planned_history))
         if guest is not None:
             guest.heartbeat = heartbeat.id
             guest.sent_at = sent_at
             guest.begun.set()
 
-    async def _send_and_wait(self, send: _Send) -> None:
+    async def _run_send_task(self, send: _Send) -> None:
         with isolated(PART) as guard:
             await self._send_and_report(send)
         if send.guest is not None:
             send.guest.answered.set()
         if guard.failed:
-            await self._void(send.heartbeat)
+            await self._report_bug(send.heartbeat)
 
-    async def _void(self, heartbeat: Heartbeat) -> None:
+    async def _report_bug(self, heartbeat: Heartbeat) -> None:
         """Report that a bug has interrupted a send, so that it does not count against the chat."""
-        self._end_wait(heartbeat)
+        self._stop_awaiting(heartbeat)
         answer = Unanswered(
             heartbeat.id, trio.current_time(), "a bug in canary interrupted the send", bug=True
         )
         with isolated(PART):
             await self._tell(answer)
 
-    def _end_wait(self, heartbeat: Heartbeat) -> None:
+    def _stop_awaiting(self, heartbeat: Heartbeat) -> None:
         self._unanswered.pop(heartbeat.id, None)
         if self._all_answered is not None and not self._unanswered:
             self._all_answered.set()
@@ -448,11 +467,11 @@ class Sender:
         except* Exception as errors:  # noqa: BLE001 - a bug in one send must not end the agent
             result = self._bugs.driver_error(errors, f"sending as canary {self._canary.name}")
         if guest is None:
-            answer = self._own_answer(heartbeat, result, send.sent_at)
+            answer = self._note_own_result(heartbeat, result, send.sent_at)
         else:
             guest.result = result
             answer = _guest_answer(heartbeat, result)
-        self._record(heartbeat, answer, send.history)
+        self._record_answer(heartbeat, answer, send.planned_history)
         if isinstance(result, OwnFault):
             # If this machine is at fault, `_admit` reports `Stalled`. That excuses the heartbeat, so no
             # answer is reported. The decision may take a while, so a refusal gets a new time.
@@ -461,8 +480,10 @@ class Sender:
             answer = structs.replace(answer, at=trio.current_time())
         await self._tell(answer)
 
-    def _own_answer(self, heartbeat: Heartbeat, result: Accepted | DriverError, sent_at: float) -> Answer:
-        """Return what became of a heartbeat as a fact, and adapt the pace of the canary's account to it."""
+    def _note_own_result(
+        self, heartbeat: Heartbeat, result: Accepted | DriverError, sent_at: float
+    ) -> Answer:
+        """Update `_limit`, `throttle` and `accepting_node` with a result, and return it as a fact."""
         if isinstance(result, Accepted):
             self._limit.note_accepted()
             if result.node != self.accepting_node:
@@ -480,12 +501,12 @@ class Sender:
             self.throttle.note_failure(answer.code, answer.at)
         return answer
 
-    def _record(self, heartbeat: Heartbeat, answer: Answer, history: SendHistory | None) -> None:
+    def _record_answer(self, heartbeat: Heartbeat, answer: Answer, history: SendHistory | None) -> None:
         if isinstance(answer, Refused):
             self._in_flight.discard(heartbeat.id)
         if history is not None:
             history.answer(heartbeat.seq, answer)
-        self._end_wait(heartbeat)
+        self._stop_awaiting(heartbeat)
 
 
 def _guest_answer(heartbeat: Heartbeat, result: Accepted | DriverError) -> Answer:
