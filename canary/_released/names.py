@@ -860,7 +860,10 @@ MEMBERS: dict[str, dict[str, str]] = {
         "Symptom.labels": "canary._released.judge.labels",
         "Symptom.stop_excluding": "canary._released.judge.stop_excluding",
     },
-    "canary.fleet.client": {"Client.keep_beating": "canary._released.fleet.keep_beating"},
+    "canary.fleet.client": {
+        "Client.keep_beating": "canary._released.fleet.keep_beating",
+        "Client.leave": "report_detached",
+    },
     "canary.fleet.fact_queue": {"FactQueue.put_answer": "canary._released.fleet.put_answer"},
     "canary.fleet.schedule": {"Timetable.probes": "canary._released.fleet.timetable_probes"},
     "canary.fleet.sender": {"Sender.is_probing": "is_suspect"},

@@ -4,6 +4,12 @@ Begin at `Client._run_session`, which opens one session and reads it until it en
 repeats that, with pauses. The judge gets `Attached` when a session begins, and `Detached` when the canary
 loses its session or cannot open one. The heartbeats are handled by `sender.py` and `receiver.py`.
 
+    state of the canary                 `_current`   `trouble`    `attached`
+    has not tried to connect yet        None         None         False
+    has a working session               set          None         True
+    has a session that is silent        set          the reason   False
+    has lost it, or cannot open one     None         the reason   False
+
 A session is replaced from time to time, because some faults spare old sessions and others spare new ones.
 Such a renewal runs in a second task:
 
@@ -12,8 +18,8 @@ Such a renewal runs in a second task:
 3. Otherwise it becomes the current session. The replaced one is read for a moment longer (`phase_out`), and
    is then released: canary stops reading it, and its end is no failure.
 
-`renewal_times` decides when a *regular* or an *early* renewal may begin. The canary must be *prepared* for
-it, by remembering what has arrived lately.
+A renewal is *regular*, every `renew_s`, or *early*, on request. Both sessions may receive the same heartbeat,
+so the canary must be *prepared*: it remembers the latest arrivals. `renewal_times` has the times.
 
 A *reserve* canary has a session only while a further node needs one. It then *serves*, until it is
 *withdrawn* (`reserve.py`). All other canaries always serve.
@@ -158,7 +164,7 @@ class Client:
         self._in_flight = in_flight or InFlight(0.0, 0.0)
         self._bugs = bugs or BugReporter()
         self._seed = random.random()  # see `_draw`
-        self._sessions: trio.Nursery | None = None  # runs the task of each session; None before `start`
+        self._nursery: trio.Nursery | None = None  # runs the task of each session; None before `start`
 
         # The current session.
         self._current: OpenSession | None = None
@@ -167,12 +173,12 @@ class Client:
         """The canary, named after the account of its newest session. Calls to the chat take this."""
         self.opened_at = -inf  # when its newest session opened
         self.last_node = UNKNOWN  # the node of that session, also after its end
-        self._first_session: trio.Event | None = trio.Event()  # None once a session has opened
+        self._first_session: trio.Event | None = trio.Event()  # set and dropped when a session has opened
 
         # The loss of a session.
         self.trouble: str | None = None
         """Why the canary has no working session. None if it has one, or has not tried yet."""
-        self._is_closed_in_order = False  # after an orderly end, the next session opens without a pause
+        self._has_ended_orderly = False  # after an orderly end, the next session opens without a pause
         self._violation_at = -inf  # when the shard last broke its protocol with this canary
 
         # The next session.
@@ -278,9 +284,9 @@ class Client:
         """Begin to open a session in a task of `sessions`."""
         # The first renewal is at a random time, so that the canaries do not all renew their sessions at once.
         self._renewal.plan_first(trio.current_time(), self._draw())
-        self._sessions = sessions
+        self._nursery = sessions
         if self.is_serving:
-            self._connect(sessions)
+            self._start_session_task(sessions)
 
     def renew_if_due(self, sessions: trio.Nursery) -> float:
         """Begin to replace the session if its renewal is due. Return when to call this method again."""
@@ -293,7 +299,7 @@ class Client:
         else:
             renewal.plan_next(now)
             if self._may_renew():
-                self._connect(sessions)
+                self._start_session_task(sessions)
         return renewal.due_at
 
     def prepare_renewal(self) -> None:
@@ -311,9 +317,9 @@ class Client:
         """
         self.prepare_renewal()
         now = trio.current_time()
-        is_idle = self._may_renew() and not self.is_closing
-        if self._renewal.permits_early(now) and is_idle and self._sessions is not None and permits(now):
-            self._connect(self._sessions)
+        is_ready = self._may_renew() and not self.is_closing and self._renewal.permits_early(now)
+        if is_ready and self._nursery is not None and permits(now):
+            self._start_session_task(self._nursery)
             return True
         return False
 
@@ -326,8 +332,8 @@ class Client:
         has_one_session = self.attached and not self.has_two_sessions
         if self._renewal.is_regular_near(now) or not has_one_session or self.must_use_newest_session:
             return False
-        if self._sessions is not None and permits(now):
-            self._connect(self._sessions, is_test=True)
+        if self._nursery is not None and permits(now):
+            self._start_session_task(self._nursery, is_test=True)
             return True
         return False
 
@@ -349,45 +355,46 @@ class Client:
         self._next_user = structs.replace(self.canary, name=name)
         if name == self.canary.name:
             self.renew_early()
-        elif self._current is not None and not self.is_connecting and self._sessions is not None:
-            self._connect(self._sessions)
+        elif self._current is not None and not self.is_connecting and self._nursery is not None:
+            self._start_session_task(self._nursery)
 
     def _may_renew(self) -> bool:
-        # If the new session cannot be declined, a renewal would end a session that the placer must keep.
-        loses_kept_session = (
-            self.must_use_newest_session and self.placer is not None and self.placer.keeps(self)
-        )
         if not self.attached or self.is_connecting:
             return False
-        return self._must_move or not loses_kept_session
+        if self._must_move or not self.must_use_newest_session:
+            return True
+        # The new session cannot be declined, so the renewal would end the present one in any case.
+        return self.placer is None or not self.placer.keeps(self)
 
     # --- the task of a session ------------------------------------------------------------------------------
 
-    def _connect(self, sessions: trio.Nursery, is_test: bool = False) -> None:
+    def _start_session_task(self, nursery: trio.Nursery, is_test: bool = False) -> None:
         self.is_connecting = True
-        sessions.start_soon(self._keep_connected, sessions, is_test, name=self.canary.name)
+        nursery.start_soon(self._keep_connected, nursery, is_test, name=self.canary.name)
 
-    async def _keep_connected(self, sessions: trio.Nursery, is_test: bool) -> None:
+    async def _keep_connected(self, nursery: trio.Nursery, is_test: bool) -> None:
         """Open a session and read it, and reconnect when it ends. Return once another task has taken over.
 
         There is one task for each session and none for each canary, because a task takes 5 kB of memory.
         """
         failures = 0
         while True:
-            opened_at = inf
+            opened_at = inf  # no session has opened
             with isolated(PART) as guard:
-                opened_at = await self._run_session(sessions, is_test)
+                opened_at = await self._run_session(nursery, is_test)
             is_test = False
             if guard.failed and self._current is None:
                 # The judge may not have received the end of the session.
                 await keep_running(PART, self._report_bug)
-            if self._current is not None or self.is_connecting or not self.is_serving:
-                return  # another task has the newest session or opens one, or none is needed
+            if self._current is not None or self.is_connecting:
+                return  # another task has the newest session, or opens one
+            if not self.is_serving:
+                return
             self.is_connecting = True
             if trio.current_time() > opened_at + BACKOFF_MAX_S:
                 failures = 0  # only after a session that has lasted, so that short ones do not loop quickly
-            if self._is_closed_in_order:  # without a pause, the canary hardly misses a heartbeat
-                self._is_closed_in_order = False
+            if self._has_ended_orderly:  # without a pause, the canary hardly misses a heartbeat
+                self._has_ended_orderly = False
                 continue
             failures += 1
             with isolated(PART):
@@ -395,8 +402,8 @@ class Client:
 
     async def _report_bug(self) -> None:
         if self._current is None:
-            self.trouble = None  # so that `leave` cannot take this end as already reported
-            await self.leave(DriverBug("a bug in canary ended the session"))
+            self.trouble = None  # so that `report_detached` cannot take this end as already reported
+            await self.report_detached(DriverBug("a bug in canary ended the session"))
 
     def _draw(self, draw: Callable[[Random], float] = Random.random) -> float:
         """Return a random number, by default from 0 to 1. A `Random` takes 3 kB, so no canary keeps one."""
@@ -405,7 +412,7 @@ class Client:
         self._seed = random.random()
         return drawn
 
-    async def _run_session(self, sessions: trio.Nursery, is_test: bool) -> float:
+    async def _run_session(self, nursery: trio.Nursery, is_test: bool) -> float:
         """Open a session, and read it until it ends or is released.
 
         Return the time at which it opened, or inf if it has failed to open or was declined. With
@@ -427,10 +434,10 @@ class Client:
                     is_renewal = self._current is not None
                     # A driver sends over its newest session, which is now this one. If it is declined, no
                     # `await` may come before it closes, or a heartbeat could be sent over it.
-                    is_declined = not self._accepts(user, session.node, is_test)
+                    is_declined = not self._decide_on_session(user, session.node, is_test)
                     if not is_declined:
-                        self._use(user)
-                        opened = self._make_current(as_direct(session), sessions)
+                        self._accept_user(user)
+                        opened = self._make_current(as_direct(session), nursery)
                         await self._report_attached(opened.session, watch.began_at, is_renewal)
                         opened_at = trio.current_time()
                         ending = await self._read_until_end_or_release(opened)
@@ -438,35 +445,38 @@ class Client:
                         is_end_reported = True
         except* Exception as errors:  # noqa: BLE001 - a bug in one session must not end the agent
             failure = self._bugs.driver_error(errors, f"the session of canary {self.canary.name}")
+        # An error in closing a session that was declined, or whose end is reported, does not count.
         if is_declined:
             await self._report_declined(watch.began_at, session.node)
-        elif failure is not None and opened is None:
-            await self._end_failed_attempt(attempt, failure, watch.began_at)
-        elif failure is not None and opened is not None and not is_end_reported:
-            await self._report_broken_session(opened, failure)
+        elif failure is not None and not is_end_reported:
+            if opened is None:
+                await self._end_failed_attempt(attempt, failure, watch.began_at)
+            else:
+                await self._report_broken_session(opened, failure)
         failure = None  # its traceback refers to this frame, so both would wait for a garbage collection
         return opened_at
 
     # --- the opening of a session ---------------------------------------------------------------------------
 
-    def _accepts(self, user: Canary, node: str, is_test: bool) -> bool:
-        """Return whether the canary uses the session that `user` has just opened on `node`."""
+    def _decide_on_session(self, user: Canary, node: str, is_test: bool) -> bool:
+        """Pass the session that `user` has just opened to the placer. Return whether the canary uses it."""
         if self.placer is not None:
             with isolated(PART):
                 self.placer.note_session(self, node)
         if is_test and self.attached:
             return False
-        has_other_address_or_user = self._must_move or user.name != self.user.name
-        can_keep_old_session = (
-            self.attached and not self.must_use_newest_session and not has_other_address_or_user
-        )
-        # A serving canary needs a session, so without a usable old one the placer must accept this one. A
-        # reserve canary that does not serve yet can do without any.
-        is_forced = self.is_serving and not can_keep_old_session
+        is_forced = self._needs_new_session(user)
         self._must_move = False
         with isolated(PART):
             return self.placer is None or self.placer.accepts(self, node, is_forced)
         return True  # after a bug in the placer
+
+    def _needs_new_session(self, user: Canary) -> bool:
+        """Return True if the canary cannot do without the session that `user` has just opened."""
+        if not self.is_serving:
+            return False
+        has_other_address_or_user = self._must_move or user.name != self.user.name
+        return not self.attached or self.must_use_newest_session or has_other_address_or_user
 
     async def _report_declined(self, began_at: float, node: str) -> None:
         """Report a declined session as a successful attempt to connect, if the canary serves."""
@@ -485,34 +495,34 @@ class Client:
             self.is_connecting = False
 
     async def _report_failed_attempt(self, failure: DriverError, began_at: float, node: str) -> None:
-        is_own = isinstance(failure, OWN_MATTERS)
+        is_excused = isinstance(failure, OWN_MATTERS)
         if isinstance(failure, OwnFault):
             # `_admit` returns False for a failing proxy while sessions still work. The proxy is not the
             # chat's fault either, so the attempt is excused.
-            is_own = await self._admit(failure) or failure.part is Part.PROXY
-        tried = failed_attempt(self.canary, began_at, node, failure, excused=is_own)
+            is_excused = await self._admit(failure) or failure.part is Part.PROXY
+        tried = failed_attempt(self.canary, began_at, node, failure, excused=is_excused)
         if self._current is None:
-            await self.leave(failure, tried)
-        else:
+            await self.report_detached(failure, tried)
+        else:  # only a renewal or a test has failed
             await self._tell(tried)
 
-    def _use(self, user: Canary) -> None:
+    def _accept_user(self, user: Canary) -> None:
         if user is not self.user and self.canary.sends:
             self.sender.user = user
         self.user = user
 
-    def _make_current(self, session: DirectSession, sessions: trio.Nursery) -> OpenSession:
+    def _make_current(self, session: DirectSession, nursery: trio.Nursery) -> OpenSession:
         now = trio.current_time()
         opened = OpenSession(session)
         if self._current is not None:
-            self._phase_out(self._current, sessions)
-        elif self.trouble:
+            self._phase_out(self._current, nursery)
+        elif self.trouble:  # it reconnects after a gap
             self._receiver.expects_from = now
         self._current = opened
         self.is_connecting = False
         self.trouble = None
         self._receiver.alive_at = self.opened_at = now
-        self._is_closed_in_order = False
+        self._has_ended_orderly = False
         return opened
 
     async def _report_attached(self, session: DirectSession, began_at: float, is_renewal: bool) -> None:
@@ -534,6 +544,7 @@ class Client:
         session = opened.session
         reporting = queue_for(self._tell) if self._receive is None else nullcontext(self._receive)
         async with reporting as report:
+            # The driver finds these two callbacks in context variables of this task.
             silence_token = ON_SILENCE.set(partial(self._report_silence, opened))
             poll_token = ON_POLL.set(partial(self._report_poll, opened))
             try:
@@ -557,7 +568,7 @@ class Client:
         if silence:
             self.trouble = str(silence)
             self._trace_end(opened, silence)
-            await self._tell(structs.replace(self._detached(silence), is_silent=True))
+            await self._tell(structs.replace(self._detached_fact(silence), is_silent=True))
         elif self.trouble:
             self.trouble = None
             await self._tell(attached_fact(self.canary, self.user, opened.session, trio.current_time()))
@@ -582,7 +593,7 @@ class Client:
         if opened is self._current:
             assert ending is not None, "only a replaced session is released"
             self._trace_end(opened, ending)
-            await self.leave(ending)
+            await self.report_detached(ending)
         elif ending is not None and self._receiver.may_still_arrive(opened.replaced_at):
             await self._report_broken_replaced_session(opened, ending)
 
@@ -591,7 +602,7 @@ class Client:
         self._replaced.mark_over(opened)
         # Without a current session, a bug may have interrupted the report of the end.
         if self._current is None:
-            await self.leave(failure)
+            await self.report_detached(failure)
         else:
             await self._report_end(opened, failure)
 
@@ -602,7 +613,7 @@ class Client:
             attempt.began_at = opened.session.alive_at
             attempt.end(str(ending), opened.session.node)
 
-    async def leave(self, ending: DriverError, attempt: Tried | None = None) -> None:
+    async def report_detached(self, ending: DriverError, attempt: Tried | None = None) -> None:
         """Record and report that the error `ending` has ended or prevented this canary's session.
 
         This closes nothing. The same reason is reported once, however many attempts fail with it. `attempt`
@@ -611,34 +622,34 @@ class Client:
         reason = str(ending)
         is_reported = self.trouble == reason and self._current is None
         has_lasted = self.attached and trio.current_time() >= self.opened_at + ORDERLY_MIN_S
-        self._is_closed_in_order = has_lasted and isinstance(ending, SessionEnded) and ending.is_orderly
+        self._has_ended_orderly = has_lasted and isinstance(ending, SessionEnded) and ending.is_orderly
         self._current = None
         self.trouble = reason
         if ending.violation:
             self._violation_at = trio.current_time()
-        # A replaced session that is still read would report its heartbeats again.
+        # Without the arrivals, a replaced session that is still read would report its heartbeats again.
         if not self.is_closing:
             self._receiver.forget_arrivals()
         if not is_reported:
-            await self._tell(structs.replace(self._detached(ending), attempt=attempt))
+            await self._tell(structs.replace(self._detached_fact(ending), attempt=attempt))
 
-    def _detached(self, ending: DriverError) -> Detached:
-        return detached_fact(self.canary, ending, is_orderly=self._is_closed_in_order)
+    def _detached_fact(self, ending: DriverError) -> Detached:
+        return detached_fact(self.canary, ending, is_orderly=self._has_ended_orderly)
 
     # --- a session that was replaced ------------------------------------------------------------------------
 
-    def _phase_out(self, opened: OpenSession, sessions: trio.Nursery) -> None:
+    def _phase_out(self, opened: OpenSession, nursery: trio.Nursery) -> None:
         self._replaced.add(opened)
-        sessions.start_soon(self._release_when_done, opened)
+        nursery.start_soon(self._release_after_overlap, opened)
 
-    async def _release_when_done(self, opened: OpenSession) -> None:
+    async def _release_after_overlap(self, opened: OpenSession) -> None:
         try:
-            await self._wait_until_done(opened)
+            await self._wait_out_overlap(opened)
         except Exception as error:  # noqa: BLE001 - a bug in one session must not end the agent
             self._bugs.driver_error(error, f"the replaced session of canary {self.canary.name}")
         opened.release()
 
-    async def _wait_until_done(self, opened: OpenSession) -> None:
+    async def _wait_out_overlap(self, opened: OpenSession) -> None:
         renew_s = self._renewal.interval_s
         phase_out = PhaseOut(
             opened, renew_s, self._in_flight.overdue_s, self._receiver.may_still_arrive, self._awaits_answer
@@ -671,7 +682,7 @@ class Client:
         alive_at = self._current.session.alive_at
         covered = (ready_at, alive_at) if ready_at < alive_at else None
         # The placer does not get this fact: the canary still has its current session.
-        await self._tell_judge(structs.replace(self._detached(ending), covered=covered))
+        await self._tell_judge(structs.replace(self._detached_fact(ending), covered=covered))
         if self._current is not None:
             await self._tell(
                 attached_fact(self.canary, self.user, self._current.session, trio.current_time())

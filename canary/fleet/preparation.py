@@ -116,7 +116,7 @@ class ShardPreparation:
             await self._control.admit(failure)
         for client in self._clients:
             if client.is_serving:
-                await client.leave(failure)
+                await client.report_detached(failure)
 
 
 async def prepare_through_another_node(prepare: Prepare, canaries: Sequence[Canary]) -> bool:

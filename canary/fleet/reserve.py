@@ -56,7 +56,7 @@ class ReserveClient(Client):
     def is_idle(self) -> bool:
         """Whether it has been started, and neither has a session nor opens one."""
         is_busy = self.is_serving or self.is_connecting or self.is_closing
-        is_started = self._sessions is not None
+        is_started = self._nursery is not None
         return is_started and not is_busy
 
     def enlist(self, permits: Callable[[float], bool] = lambda _: True) -> bool:
@@ -64,17 +64,17 @@ class ReserveClient(Client):
 
         Returns False before its start, or if `permits` returns False for the present time.
         """
-        if self._sessions is None or not permits(trio.current_time()):
+        if self._nursery is None or not permits(trio.current_time()):
             return False
         self._renewal.stay_prepared()
         self._receiver.expects_from = trio.current_time()
-        self._connect(self._sessions)
+        self._start_session_task(self._nursery)
         return True
 
     async def withdraw(self) -> None:
         """End its service, unless it has two sessions. Its session closes after the heartbeats under way."""
-        if self._current and self._sessions and self.attached and not self.has_two_sessions:
-            self._phase_out(self._current, self._sessions)
+        if self._current and self._nursery and self.attached and not self.has_two_sessions:
+            self._phase_out(self._current, self._nursery)
             await self._end_service(is_closed=False)
 
     async def dismiss(self) -> None:
@@ -93,15 +93,15 @@ class ReserveClient(Client):
         self.reserve.note_withdrawn(self)
         await self._tell(Withdrawn(self.canary.name, trio.current_time(), is_closed))
 
-    async def leave(self, ending: DriverError, attempt: Tried | None = None) -> None:
-        """As `Client.leave`. Before the canary serves, a failure only pauses the growth of the reserve.
+    async def report_detached(self, ending: DriverError, attempt: Tried | None = None) -> None:
+        """As in `Client`. Before the canary serves, a failure only pauses the growth of the reserve.
 
         `attempt` is the failed attempt to connect. `placement` gets it. The judge gets it only if a named
         node has refused the account, and then only as data for an alert (`is_for_alert`), which raises no
         alarm.
         """
         if self.is_serving:
-            await super().leave(ending, attempt)
+            await super().report_detached(ending, attempt)
             return
         self.reserve.note_failure(ending)
         if attempt and attempt.node != UNKNOWN and isinstance(ending, Unauthorized):
@@ -116,7 +116,7 @@ class ReserveClient(Client):
             await cast(FurtherUsers, self.driver).add_users([self.canary], self.reserve.creator)
             self._has_account = True
 
-    async def _run_session(self, sessions: trio.Nursery, is_test: bool) -> float:
+    async def _run_session(self, nursery: trio.Nursery, is_test: bool) -> float:
         """As `Client._run_session`, but add the account first. Returns inf if no session was accepted."""
         try:
             await self._add_account()
@@ -125,13 +125,13 @@ class ReserveClient(Client):
             self.is_connecting = False
         if not self._has_account:
             return inf
-        opened_at = await super()._run_session(sessions, is_test)
+        opened_at = await super()._run_session(nursery, is_test)
         if self.is_idle:
             await cast(FurtherUsers, self.driver).close_user(self.canary)
         return opened_at
 
-    def _use(self, user: Canary) -> None:
-        super()._use(user)
+    def _accept_user(self, user: Canary) -> None:
+        super()._accept_user(user)
         self.is_serving = True
 
     async def _report_attached(self, session: DirectSession, began_at: float, is_renewal: bool) -> None:

@@ -215,7 +215,7 @@ async def test_a_replaced_session_that_died_in_silence_is_reported_although_the_
     driver = Renewal(PlannedSession(silent_since_at=0.0), PlannedSession())
     client = driver.client(RENEW_S, in_flight=awaiting(RENEW_S, OVERLAP_S))
     if was_half_open:
-        await client.leave(SessionEnded("half-open", violation=True))
+        await client.report_detached(SessionEnded("half-open", violation=True))
         assert driver.facts.pop().violation
     nursery.start_soon(client.keep_session)
     await trio.sleep(RENEW_S)
