@@ -17,7 +17,7 @@ from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.symptom_summary import SymptomSummary
 from canary.judge.incident.trial_counts import EXAMPLES_MAX
 from canary.judge.place.scope import rule_set
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 
 LOOKED_UP_S = 15.0
 """The heartbeats that are missing now must have failed for this long before their lookups can give the

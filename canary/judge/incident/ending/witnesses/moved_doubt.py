@@ -22,7 +22,7 @@ from canary.judge.incident.symptom import Symptom
 from canary.judge.ledger.sessions import OLD_S
 from canary.judge.place.evident import nodes_in
 from canary.judge.place.scope import conditions
-from canary.judge.record.history import TrialRecord
+from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline, absences
 
 SEARCH_MIN_S, SEARCH_MAX_S, SEARCH_PERIODS = 600.0, 1800.0, 60
