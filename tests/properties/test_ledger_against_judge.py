@@ -49,7 +49,8 @@ from canary.events import (
 )
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, LAST_ANSWER_S
-from canary.judge.ledger.sessions import AFTERMATH_S, OLD_S
+from canary.judge.ledger.presence import OLD_S
+from canary.judge.ledger.sessions import AFTERMATH_S
 from tests.properties.reference_judge import (
     NAMES,
     TIMES,

@@ -9,7 +9,7 @@ from math import inf
 
 from canary.events import EventHandlers, FailureRecord, Incident, IncidentChanged, Kind
 from canary.events.fleet_memory import FleetMemory, Retest
-from canary.judge.ledger.sessions import OLD_S
+from canary.judge.ledger.presence import OLD_S
 from canary.plan import Plan
 from canary.schedule import ScheduledRun
 

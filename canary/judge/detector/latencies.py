@@ -22,7 +22,6 @@ from msgspec.structs import replace
 
 from canary.events import Route
 from canary.judge.detector.baseline import RouteBaseline
-from canary.judge.detector.histogram import FINE_LOG as FINE_LOG  # released in this module
 from canary.judge.detector.histogram import RouteHistogram
 from canary.judge.detector.slow_start import SlowStart
 

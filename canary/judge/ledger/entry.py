@@ -31,11 +31,9 @@ from canary.events import (
     Looked,
     Received,
 )
-from canary.judge.batches import NO_FLAGS as NO_FLAGS  # released in this module
 from canary.judge.batches import Arrivals, Completed, with_shape
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, HeartbeatLookups
 from canary.judge.ledger.presence import Presence
-from canary.judge.ledger.route_state import WAITING as WAITING  # released in this module
 from canary.judge.ledger.route_state import RouteState
 from canary.judge.ledger.senders import LabelledRoutes, SenderRoutes
 

@@ -29,8 +29,6 @@ from canary.events import (
     Trial,
 )
 from canary.judge.batches import Successes, flat
-from canary.judge.ledger.presence import NO_SHAPE as NO_SHAPE  # released in this module
-from canary.judge.ledger.presence import OLD_S as OLD_S
 from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.rollouts import Rollouts
 

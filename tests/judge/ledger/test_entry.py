@@ -10,8 +10,8 @@ from canary.events import (
     Shape,
 )
 from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger.presence import OLD_S
 from canary.judge.ledger.reports import HeartbeatReports
-from canary.judge.ledger.sessions import OLD_S
 from tests.judge import troubled
 from tests.judge.ledger_rig import FAR, NODES, SENDER, Rig
 

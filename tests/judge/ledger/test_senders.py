@@ -1,8 +1,9 @@
 """The receivers of each sender, and the labels of its routes."""
 
 from canary.events import Attached, Canary, CanaryName, Detached, End, Route
+from canary.judge.ledger.presence import OLD_S
 from canary.judge.ledger.senders import senders_of
-from canary.judge.ledger.sessions import OLD_S, Sessions
+from canary.judge.ledger.sessions import Sessions
 
 HERE, THERE = End("r", "n1", "b1", "a"), End("r", "n2", "b1", "a")
 

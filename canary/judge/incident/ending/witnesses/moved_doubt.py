@@ -19,7 +19,7 @@ from canary.judge.incident.ending.witnesses.search import SETTLE_S, WitnessSearc
 from canary.judge.incident.ending.witnesses.sightings import Sighting
 from canary.judge.incident.ending.witnesses.working_nodes import WorkingNodes
 from canary.judge.incident.symptom import Symptom
-from canary.judge.ledger.sessions import OLD_S
+from canary.judge.ledger.presence import OLD_S
 from canary.judge.place.evident import nodes_in
 from canary.judge.place.scope import conditions
 from canary.judge.record.trial_record import TrialRecord
