@@ -123,7 +123,7 @@ def test_the_tables_of_the_plan_have_the_whole_name_of_a_shard():
 def test_the_detection_times_fit_into_eighty_columns_without_a_break():
     slow, quick = promise.Delay(1309.2, 2231.4), promise.Delay(18.84, 33.12)
     found = tuple(
-        promise.Flagged(0.01, extent, quick, slow if extent is promise.LossExtent.ROUTE else quick)
+        promise.LossDelays(0.01, extent, quick, slow if extent is promise.LossExtent.ROUTE else quick)
         for extent in promise.LossExtent
     )
     console = Console(width=80, color_system=None)

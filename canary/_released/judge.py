@@ -2,10 +2,14 @@
 
 import re
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
-from canary.events import IncidentId, Labels
+from canary.events import Closed, Fact, IncidentId, Labels
+from canary.judge.batches import Completed
 from canary.judge.incident.symptom import Symptom
+from canary.judge.ledger.closed_record import compact_replacement, record_of
+from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger.fast_path import fill_arrivals
 from canary.judge.record.trial_record import TrialRecord
 
 REASONS_MAX = 50
@@ -68,3 +72,18 @@ def labels(self: Symptom) -> Collection[Labels]:
 
 def stop_excluding(self: Symptom, other: IncidentId, at: float) -> None:
     self.counts.stop_excluding(other, at)
+
+
+# Methods of `LedgerEntry` that are now functions.
+
+
+def add_plain(self: LedgerEntry, facts: Sequence[Fact], start: int) -> int:
+    return fill_arrivals(self, facts, start)
+
+
+def record(self: LedgerEntry, at: float) -> Closed | Completed:
+    return record_of(self, at)
+
+
+def whole_record(self: LedgerEntry) -> Completed | None:
+    return compact_replacement(self)

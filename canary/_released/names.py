@@ -170,6 +170,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.judge.remote": (
         "canary.judge.ledger.remote",
         "canary.judge.ledger.remote_clock",
+        "canary.judge.ledger.remote_nodes",
         "canary.judge.ledger.remote_searches",
     ),
     "canary.judge.restart": ("canary.judge.incident.carry_over",),
@@ -588,6 +589,7 @@ NAMES: dict[str, str] = {
     "canary.judge.detector.UNMEASURED_ROUNDS": "canary.judge.detector.shard.UNMEASURED_ROUNDS",
     "canary.judge.detector.URGENT_ROUNDS": "canary.judge.detector.detector.URGENT_ROUNDS",
     "canary.judge.detector.latencies.FINE_LOG": "canary.judge.detector.histogram.FINE_LOG",
+    "canary.judge.detector.promise.Flagged": "canary.judge.detector.promise.LossDelays",
     "canary.judge.gate.ANSWERS": "canary.judge.gate.decision.ANSWERS",
     "canary.judge.gate.BASELINE": "canary.judge.gate.builds.BASELINE",
     "canary.judge.gate.BASELINE_DOUBT": "canary.judge.gate.evidence.BASELINE_DOUBT",
@@ -868,6 +870,14 @@ MEMBERS: dict[str, dict[str, str]] = {
     "canary.fleet.client": {
         "Client.keep_beating": "canary._released.fleet.keep_beating",
         "Client.leave": "report_detached",
+    },
+    "canary.judge.ledger.entry": {
+        "LedgerEntry.add_plain": "canary._released.judge.add_plain",
+        "LedgerEntry.counts": "is_valid_evidence",
+        "LedgerEntry.is_overtaken": "note_arrival_order",
+        "LedgerEntry.missing": "missing_receivers",
+        "LedgerEntry.record": "canary._released.judge.record",
+        "LedgerEntry.whole_record": "canary._released.judge.whole_record",
     },
     "canary.fleet.fact_queue": {"FactQueue.put_answer": "canary._released.fleet.put_answer"},
     "canary.fleet.schedule": {"Timetable.probes": "canary._released.fleet.timetable_probes"},

@@ -11,40 +11,38 @@ from functools import cache
 from math import ceil
 from random import Random
 from statistics import fmean
+from typing import NamedTuple
 
 from canary.config import Config, Heartbeats
 from canary.events import Kind, Route
 from canary.judge.detector.budget import Group, budget
 from canary.judge.detector.silences import Silences
-from canary.judge.detector.simulated_loss import SimulatedLoss
+from canary.judge.detector.simulated_loss import AlarmTimes, SimulatedLoss
 from canary.plan import Plan
 
 SHARES = (1.0, 0.66, 0.2, 0.05, 0.01)
 """Loss rates for which the delay of an alarm is promised."""
 
 RUNS = 200
-"""Simulations for each loss rate, divided among the sizes of shards. The error of the mean is within a
-tenth."""
+"""Simulations of each loss, divided among the `Promise`s of a plan. The error of the mean is within 10 %."""
 RUNS_MIN = 10
-"""Fewest simulations for each size of shard."""
+"""Fewest simulations of each partial loss in one `Promise`."""
 LOSSES_MAX = 4000
-"""No further simulation of one loss begins after this many lost heartbeats in all. A loss on a whole shard
-reaches that after few simulations. These are enough, because their delays hardly differ."""
+"""The simulations of a loss end early once they have lost this many heartbeats in all. That happens for a
+loss on a whole shard, where few are enough because their delays hardly differ."""
 
 USUAL_LATENCY = (-2.813, 0.6)
-"""Assumed latency: mean and deviation of its logarithm, in seconds. The median is 60 ms, and 1 % are above
-242 ms.
-
-If heartbeats are slower, silence becomes evidence later by the same time.
-"""
+"""The assumed latency is log-normal, with this mean and deviation of log(seconds): the median is 60 ms, and
+1 % are above 242 ms. On a slower chat, alarms come later by the additional latency."""
 
 AGES_S = (0.3, 0.4, 0.5, 0.6, 0.7, 0.85, 1.0, 1.5, 2.0)
-"""The lengths of silence at which the simulation checks for an alarm. The real detector checks more often."""
+"""The simulation checks for an alarm when a heartbeat has been missing so long. The detector checks more
+often."""
 
 
 @cache
-def _silence_probabilities() -> dict[float, float]:
-    """Return for each age the probability that a healthy heartbeat takes longer to arrive."""
+def _silence_chances() -> dict[float, float]:
+    """Return for each of `AGES_S` the chance that a healthy heartbeat takes longer to arrive."""
     random = Random(0)
     silences = Silences(prior=None)
     for _ in range(2000):
@@ -69,8 +67,8 @@ class Delay:
 
 
 @dataclass(frozen=True, slots=True)
-class Flagged:
-    """How long a simulated loss of `share` of the heartbeats takes to raise SUSPECT and PAGE."""
+class LossDelays:
+    """How long a loss of `share` of the heartbeats takes to raise SUSPECT and PAGE."""
 
     share: float
     reach: LossExtent
@@ -80,11 +78,26 @@ class Flagged:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """The simulated delays of alarms on `shards`, for each share and extent of a loss."""
+    """The delays of alarms that can be expected on `shards`. The field names are keys of the JSON output."""
 
     shards: tuple[str, ...]
     routes: int
-    flagged: tuple[Flagged, ...]
+    """Number of routes of each shard."""
+    flagged: tuple[LossDelays, ...]
+    """One for each of `SHARES` and each `LossExtent`."""
+
+
+class _ShardType(NamedTuple):
+    """Shards that are equal in these fields have the same delays."""
+
+    sender_count: int
+    receiver_count: int
+    timing: Heartbeats
+
+
+class _AlarmDelays(NamedTuple):
+    suspect: Delay
+    page: Delay
 
 
 def promises(plan: Plan, random: Random) -> tuple[Promise, ...]:
@@ -93,61 +106,72 @@ def promises(plan: Plan, random: Random) -> tuple[Promise, ...]:
     Shards with the same number of canaries and the same timing share one `Promise`.
     """
     config = plan.config
-    routes = {load.shard: plan.routes_of(load.shard) for load in plan.loads}
-    weights = budget(Kind.UNDELIVERED, config.detection, routes)
-    alike: dict[tuple[int, int, Heartbeats], list[str]] = {}
-    for name, of_shard in routes.items():
-        senders, receivers = {route.sender for route in of_shard}, {route.receiver for route in of_shard}
-        alike.setdefault((len(senders), len(receivers), config.heartbeat.of(name)), []).append(name)
-    runs = max(RUNS // len(alike), RUNS_MIN)
-    simulated = []
-    for (_, _, timing), names in alike.items():
-        first = names[0]
-        flagged = _flagged(replace(config, heartbeat=timing), routes[first], weights[first], runs, random)
-        simulated.append(Promise(tuple(names), len(routes[first]), tuple(flagged)))
-    return tuple(simulated)
+    routes_by_shard = {load.shard: plan.routes_of(load.shard) for load in plan.loads}
+    weights_by_shard = budget(Kind.UNDELIVERED, config.detection, routes_by_shard)
+    shards_by_type = _shards_by_type(routes_by_shard, config.heartbeat)
+    runs = max(RUNS // len(shards_by_type), RUNS_MIN)
+    results = []
+    for shard_type, shards in shards_by_type.items():
+        routes, weights = routes_by_shard[shards[0]], weights_by_shard[shards[0]]
+        shard_config = replace(config, heartbeat=shard_type.timing)
+        delays = _simulate_shard(shard_config, routes, weights, runs, random)
+        results.append(Promise(tuple(shards), len(routes), tuple(delays)))
+    return tuple(results)
 
 
-def _flagged(
+def _shards_by_type(
+    routes_by_shard: Mapping[str, Sequence[Route]], heartbeats: Heartbeats
+) -> dict[_ShardType, list[str]]:
+    shards: dict[_ShardType, list[str]] = {}
+    for shard, routes in routes_by_shard.items():
+        senders = {route.sender for route in routes}
+        receivers = {route.receiver for route in routes}
+        shards.setdefault(_ShardType(len(senders), len(receivers), heartbeats.of(shard)), []).append(shard)
+    return shards
+
+
+def _simulate_shard(
     config: Config, routes: Sequence[Route], weights: Mapping[Group, float], runs: int, random: Random
-) -> Iterable[Flagged]:
-    """Simulate each loss on one shard. `weights` has each group's share of the budget of false alarms."""
-    of_sender = [route for route in routes if route.sender == routes[0].sender]
-    extents = {LossExtent.ROUTE: routes[:1], LossExtent.SENDER: of_sender, LossExtent.SHARD: routes}
+) -> Iterable[LossDelays]:
+    """Simulate each share and extent of a loss. `weights` is the result of `budget` for the shard."""
+    faulty_routes = {
+        LossExtent.ROUTE: routes[:1],
+        LossExtent.SENDER: [route for route in routes if route.sender == routes[0].sender],
+        LossExtent.SHARD: routes,
+    }
     for share in SHARES:
-        # Extents with equally many routes share one simulation.
-        delays_by_size: dict[int, tuple[Delay, Delay]] = {}
-        for extent, faulty in extents.items():
+        # Two extents may be the same routes, as on a shard with one sender. They then share their result.
+        delays_by_size: dict[int, _AlarmDelays] = {}
+        for extent, faulty in faulty_routes.items():
             if len(faulty) not in delays_by_size:
-                losses = SimulatedLoss(faulty, share, weights, config, _silence_probabilities())
-                delays_by_size[len(faulty)] = _delays(config, losses, runs, random)
-            suspect, page = delays_by_size[len(faulty)]
-            yield Flagged(share, extent, suspect, page)
+                loss = SimulatedLoss(faulty, share, weights, config, _silence_chances())
+                delays_by_size[len(faulty)] = _alarm_delays(_repeat(loss, runs, random), config.heartbeat)
+            delays = delays_by_size[len(faulty)]
+            yield LossDelays(share, extent, delays.suspect, delays.page)
 
 
-def _delays(config: Config, losses: SimulatedLoss, runs: int, random: Random) -> tuple[Delay, Delay]:
-    delays = [losses.simulate(random)]
-    while _needs_further_run(losses, len(delays), runs):
-        delays.append(losses.simulate(random))
-    suspect, page = zip(*delays, strict=True)
-    period_s = config.heartbeat.period_s
-    allowance_s = config.heartbeat.pause_allowance_s  # only a page waits for it
-    return _delay(suspect, period_s, allowance_s=0.0), _delay(page, period_s, allowance_s)
+def _repeat(loss: SimulatedLoss, runs: int, random: Random) -> list[AlarmTimes]:
+    """Simulate one loss up to `runs` times."""
+    if loss.share >= 1:  # a total loss has the same result each time
+        return [loss.simulate(random)]
+    times = [loss.simulate(random) for _ in range(RUNS_MIN)]
+    while len(times) < runs and loss.lost < LOSSES_MAX:
+        times.append(loss.simulate(random))
+    return times
 
 
-def _needs_further_run(losses: SimulatedLoss, done: int, runs: int) -> bool:
-    if losses.share >= 1:  # a total loss has the same result each time
-        return False
-    if done < RUNS_MIN:
-        return True
-    return done < runs and losses.lost < LOSSES_MAX
+def _alarm_delays(times: Sequence[AlarmTimes], timing: Heartbeats) -> _AlarmDelays:
+    return _AlarmDelays(
+        suspect=_summarize([run.suspect_s for run in times], timing.period_s, allowance_s=0.0),
+        page=_summarize([run.page_s for run in times], timing.period_s, timing.pause_allowance_s),
+    )
 
 
-def _delay(delays_s: Sequence[float], period_s: float, allowance_s: float) -> Delay:
-    # `delays_s` count from the first lost heartbeat. It is due half a period after the beginning of the loss
-    # on average, and a whole period at worst.
-    nine_of_ten_s = sorted(delays_s)[ceil(0.9 * len(delays_s)) - 1]
+def _summarize(times_s: Sequence[float], period_s: float, allowance_s: float) -> Delay:
+    # `times_s` count from the first round with the fault. That round is due half a period after the beginning
+    # of the fault on average, and a whole period at worst.
+    nine_of_ten_s = sorted(times_s)[ceil(0.9 * len(times_s)) - 1]
     return Delay(
-        round(fmean(delays_s) + period_s / 2 + allowance_s, 3),
-        round(nine_of_ten_s + period_s + allowance_s, 3),
+        mean_s=round(fmean(times_s) + period_s / 2 + allowance_s, 3),
+        nine_of_ten_s=round(nine_of_ten_s + period_s + allowance_s, 3),
     )

@@ -1,32 +1,46 @@
-"""Plays random losses of heartbeats until they would raise an alarm, without a shard or a clock.
+"""Simulates random losses of heartbeats, to find how long the detector would take to raise an alarm.
 
-As in the detector, each *group* of routes, such as those of one sender, has five `Scores`, which each *round*
-of heartbeats updates (`evidence.py`). The *evidence* is the weighted sum of the groups' mean scores. It
-raises SUSPECT, and then PAGE, at a bound: the accepted number of rounds between two false alarms.
+The model is that of the detector (`evidence.py`). Each *group* of routes, such as those of one sender, has
+`Scores`. A round in which the group loses a heartbeat raises them, and a good round lowers them. The
+*evidence* is the weighted sum of the groups' mean scores. SUSPECT and PAGE each have a *bound* for it.
 
-The delay of an alarm has two parts. `simulate` plays rounds until the lost heartbeats are enough evidence.
-`_needed_silence_s` then finds how long the last of them must have been silent, because the detector does not
-wait for their deadline.
+A simulation has two steps:
 
-For speed, the arithmetic on the five scores is written out with the letters a to e.
+1.  Play rounds until the evidence reaches the bound. Each lost heartbeat counts fully, at once.
+2.  Add the time for which the last lost heartbeats must be *silent*. The detector does not wait for their
+    deadline, but counts a missing heartbeat the more, the longer it has been missing.
 """
 
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache
 from math import log
+from operator import mul
 from random import Random
+from typing import NamedTuple
 
 from canary.config import Config
 from canary.events import Kind, Route
 from canary.judge.detector.budget import WEIGHTS, Group
 from canary.judge.detector.evidence import HEALTHY, LOSSES, START, Scores, bet
 
+GroupIndex = int
+"""Identifies a group in one `SimulatedLoss`. It is faster to hash than the `Group`."""
+
+
+class AlarmTimes(NamedTuple):
+    """Seconds from the due time of the first round with the fault to each alarm."""
+
+    suspect_s: float
+    page_s: float
+    """Without `pause_allowance_s`, for which a page waits in addition."""
+
 
 class SimulatedLoss:
-    """Each of `routes` loses `share` of its heartbeats, independently of the others.
+    """A fault by which each of `routes` loses `share` of its heartbeats, independently of the others.
 
-    `weights` has all groups of the shard. `silence_chances` has, for some rising times in seconds, the
-    probability that a healthy heartbeat takes longer.
+    Args:
+        weights: the weight of each group of the shard.
+        silence_chances: for some rising times in seconds, the chance that a healthy heartbeat takes longer.
     """
 
     def __init__(
@@ -40,113 +54,101 @@ class SimulatedLoss:
         self.share = share
         self.lost = 0
         """Number of lost heartbeats in all simulations."""
+        self._config = config
         self._lossy_round_share = 1 - (1 - share) ** len(routes)
         """Share of rounds in which at least one heartbeat is lost."""
-        self._config = config
-        self._healthy = HEALTHY * (sum(weights.values()) + 1 - WEIGHTS[Kind.UNDELIVERED])
-        """The evidence without any loss: that of the groups in `weights`, and of all other kinds."""
-        # The routes without a loss keep their healthy scores, so their own groups are left out. From here on,
-        # a group is identified by its index in this list.
-        lossy = set(routes)
-        groups = [group for group in weights if not group.single or group.routes[0] in lossy]
-        self._groups_by_route = _indexes_by_route(routes, groups)
-        self._weights = [weights[group] for group in groups]
-        loss = config.detection.tolerated_loss
-        # `bet` returns (1 + R) times the factor, so scores of 0 give the factor itself.
-        self._factors = [bet((0, 0, 0, 0, 0), 1 / (group.members * loss)) for group in groups]
-        """For each group, the factors by which a round with a loss raises its scores."""
-        self._shortfalls = {
-            age_s: [_shortfall_shares(group.members * loss, loss, chance) for group in groups]
-            for age_s, chance in silence_chances.items()
-        }
-        """By the age of a silence, the result of `_shortfall_shares` for each group."""
+        self._healthy_evidence = HEALTHY * (sum(weights.values()) + 1 - WEIGHTS[Kind.UNDELIVERED])
+        """That of these groups, and of the other kinds of failure, which have the rest of the weight 1."""
         self._shortest_silence_s = min(silence_chances)
 
-    def simulate(self, random: Random) -> tuple[float, float]:
-        """Return after how many seconds SUSPECT and PAGE are raised.
+        # The group of a single route without the fault keeps its healthy scores, so it is left out.
+        faulty = set(routes)
+        groups = [group for group in weights if not group.single or group.routes[0] in faulty]
+        self._groups_by_route = _indexes_by_route(routes, groups)
+        self._weights = [weights[group] for group in groups]
+        tolerated = config.detection.tolerated_loss
+        self._surprises = [1 / (group.members * tolerated) for group in groups]
+        """For each group, 1 / the chance that it loses a heartbeat in a healthy round."""
+        self._discounts_by_silence = {
+            silence_s: [_silence_discounts(group.members, tolerated, chance) for group in groups]
+            for silence_s, chance in silence_chances.items()
+        }
 
-        The times count from the first lost heartbeat. They leave out `pause_allowance_s`, for which a page
-        waits in addition.
-        """
+    def simulate(self, random: Random) -> AlarmTimes:
         period_s = self._config.heartbeat.period_s
+        # A bound is the accepted number of rounds between two false alarms.
         suspect_bound = self._config.detection.suspect_budget_s / period_s
         page_bound = self._config.detection.page_budget_s / period_s
         rounds = 0
-        scores: dict[int, Scores] = {}
-        suspected_s: float | None = None
+        scores: dict[GroupIndex, Scores] = {}  # only of the groups that have lost a heartbeat
+        suspect_s: float | None = None
         while True:
-            good = self._good_rounds_before_loss(random)
-            rounds += good + 1
-            hit = self._lossy_round(random)
-            evidence = self._healthy + self._play(scores, good, hit)
+            good_rounds = self._draw_good_rounds(random)
+            losing = self._draw_lossy_round(random)
+            rounds += good_rounds + 1
+            self._update_scores(scores, good_rounds, losing)
+            evidence = self._evidence(scores)
             if evidence < suspect_bound:
                 continue
             due_s = (rounds - 1) * period_s
-            if suspected_s is None:
-                suspected_s = due_s + self._needed_silence_s(evidence - suspect_bound, scores, hit)
+            if suspect_s is None:
+                suspect_s = due_s + self._needed_silence_s(evidence - suspect_bound, scores, losing)
             if evidence >= page_bound:
-                return suspected_s, due_s + self._needed_silence_s(evidence - page_bound, scores, hit)
+                page_s = due_s + self._needed_silence_s(evidence - page_bound, scores, losing)
+                return AlarmTimes(suspect_s, page_s)
 
-    def _play(self, scores: dict[int, Scores], good: int, hit: set[int]) -> float:
-        """Apply `good` rounds without a loss to `scores`, and then one in which the groups in `hit` have one.
-
-        Return the evidence above that of a healthy shard.
-        """
-        # This is the arithmetic of `Stream`, written out because a plan takes 200,000 steps.
-        for group in hit.difference(scores):
+    def _update_scores(
+        self, scores: dict[GroupIndex, Scores], good_rounds: int, losing: set[GroupIndex]
+    ) -> None:
+        """Apply `good_rounds` without a loss, and then one round in which the groups `losing` have one."""
+        for group in losing.difference(scores):
             scores[group] = START
-        sa, sb, sc, sd, se = START  # the prefixes: s for the start, k for the share kept, f for the factor
-        before_loss, without_loss = _decay(good), _decay(good + 1)
-        weights, factors = self._weights, self._factors
-        evidence = 0.0
-        for group, (a, b, c, d, e) in scores.items():
-            is_hit = group in hit
-            if good or not is_hit:
-                # Good rounds: each score decays towards its start.
-                ka, kb, kc, kd, ke = before_loss if is_hit else without_loss
-                a, b, c = sa + (a - sa) * ka, sb + (b - sb) * kb, sc + (c - sc) * kc
-                d, e = sd + (d - sd) * kd, se + (e - se) * ke
-            if is_hit:
-                fa, fb, fc, fd, fe = factors[group]
-                a, b, c = (1 + a) * fa, (1 + b) * fb, (1 + c) * fc
-                d, e = (1 + d) * fd, (1 + e) * fe
-            scores[group] = a, b, c, d, e
-            evidence += weights[group] * ((a + b + c + d + e) / 5 - HEALTHY)
-        return evidence
+        for group, before in scores.items():
+            if group in losing:
+                scores[group] = bet(_after_good_rounds(before, good_rounds), self._surprises[group])
+            else:
+                scores[group] = _after_good_rounds(before, good_rounds + 1)
 
-    def _needed_silence_s(self, spare: float, scores: Mapping[int, Scores], hit: set[int]) -> float:
-        """Return how long the last heartbeats must be silent to raise the alarm.
+    def _evidence(self, scores: Mapping[GroupIndex, Scores]) -> float:
+        excess = 0.0
+        for group, of_group in scores.items():
+            excess += self._weights[group] * (sum(of_group) / len(LOSSES) - HEALTHY)
+        return self._healthy_evidence + excess
 
-        `spare` is the evidence beyond the alarm's bound once they are definitely missed. `hit` has the groups
-        that missed one.
+    def _needed_silence_s(
+        self, surplus: float, scores: Mapping[GroupIndex, Scores], losing: set[GroupIndex]
+    ) -> float:
+        """Return how long the lost heartbeats of the last round must be silent to raise the alarm.
+
+        `surplus` is the evidence above the alarm's bound if they count fully.
         """
-        heartbeat, weights = self._config.heartbeat, self._weights
+        heartbeat = self._config.heartbeat
         # The alarm comes at the latest soon after a period, when the next heartbeat is missing too, or at the
-        # deadline. The pause allowance is subtracted from the deadline because `_delay` adds it to a page.
+        # deadline. The caller adds the pause allowance to a page, so it is subtracted from the deadline here.
         next_missing_s = heartbeat.period_s + self._shortest_silence_s / 2
         latest_s = min(next_missing_s, heartbeat.deadline_s - heartbeat.pause_allowance_s)
-        for age_s, shares in self._shortfalls.items():
-            if age_s >= latest_s:
+        for silence_s, discounts in self._discounts_by_silence.items():
+            if silence_s >= latest_s:
                 break
-            shortfall = 0.0  # how much less evidence there is while the last misses are only silences
-            for group in hit:
-                a, b, c, d, e = scores[group]
-                ma, mb, mc, md, me = shares[group]
-                shortfall += weights[group] * (a * ma + b * mb + c * mc + d * md + e * me) / 5
-                if shortfall > spare:
+            shortfall = 0.0  # the evidence that does not count yet after this silence
+            for group in losing:
+                shortfall += (
+                    self._weights[group] * sum(map(mul, scores[group], discounts[group])) / len(LOSSES)
+                )
+                if shortfall > surplus:
                     break
-            if shortfall <= spare:
-                return age_s
+            if shortfall <= surplus:
+                return silence_s
         return latest_s
 
-    def _good_rounds_before_loss(self, random: Random) -> int:
-        """Draw their number from the geometric distribution."""
+    def _draw_good_rounds(self, random: Random) -> int:
+        """Draw the number of good rounds before the next loss, from the geometric distribution."""
         if self._lossy_round_share >= 1:
             return 0
         return int(log(1 - random.random()) / log(1 - self._lossy_round_share))
 
-    def _lossy_round(self, random: Random) -> set[int]:
-        """Draw rounds until one has a loss, and return the indexes of the groups that lost a heartbeat."""
+    def _draw_lossy_round(self, random: Random) -> set[GroupIndex]:
+        """Draw a round with at least one loss, and return the groups that lose a heartbeat in it."""
         draw, share = random.random, self.share
         # Draw route after route, across rounds, until the first loss. Then draw the rest of that round.
         arrived = 0
@@ -160,9 +162,9 @@ class SimulatedLoss:
         return set(self._groups_by_route[first_lost]).union(*groups_of_later_losses)
 
 
-def _indexes_by_route(routes: Sequence[Route], groups: Sequence[Group]) -> list[list[int]]:
+def _indexes_by_route(routes: Sequence[Route], groups: Sequence[Group]) -> list[list[GroupIndex]]:
     """Return for each route the indexes of the groups that contain it."""
-    indexes: dict[Route, list[int]] = {route: [] for route in routes}
+    indexes: dict[Route, list[GroupIndex]] = {route: [] for route in routes}
     for index, group in enumerate(groups):
         for route in indexes.keys() & group.routes:
             indexes[route].append(index)
@@ -170,21 +172,35 @@ def _indexes_by_route(routes: Sequence[Route], groups: Sequence[Group]) -> list[
 
 
 @cache
-def _shortfall_shares(tolerated: float, tolerated_loss: float, silence_chance: float) -> tuple[float, ...]:
-    """Return the share by which each score is lower while its last loss is still only a silence.
+def _silence_discounts(route_count: int, tolerated_loss: float, silence_chance: float) -> tuple[float, ...]:
+    """Return the share by which each score of a group is lower while its last loss is only a silence.
 
-    `tolerated` is the tolerated loss of the whole group, and `tolerated_loss` that of one route.
+    A silence is less surprising than a loss, because a healthy heartbeat may just be slow. For example, a
+    route may lose 0.1 %, and a further 0.9 % take this long. The surprise is then 100 instead of 1000.
     """
-    routes = tolerated / tolerated_loss
-    # A silence is less surprising than a loss, because a healthy heartbeat may also be just slow. Each score
-    # was multiplied by 1 - q + q x with the surprise x of a loss. The ratio of both factors is what remains
-    # of it with the surprise of a silence.
-    surprise_of_loss = 1 / tolerated
-    surprise_of_silence = 1 / min(tolerated + routes * silence_chance, 1.0)
-    return tuple(1 - (1 - q + q * surprise_of_silence) / (1 - q + q * surprise_of_loss) for q in LOSSES)
+    loss_chance = route_count * tolerated_loss
+    after_loss = bet(START, surprise=1 / loss_chance)
+    after_silence = bet(START, surprise=1 / min(loss_chance + route_count * silence_chance, 1.0))
+    # The ratio is the same for any scores before the round, so `START` stands for all.
+    return tuple(1 - silent / lost for silent, lost in zip(after_silence, after_loss, strict=True))
+
+
+def _after_good_rounds(scores: Scores, rounds: int) -> Scores:
+    """Return the scores after rounds without a loss, in which each decays towards its value in `START`."""
+    if not rounds:
+        return scores
+    kept = _kept_shares(rounds)
+    # Written without a loop, because a plan needs about 200,000 steps.
+    return (
+        START[0] + (scores[0] - START[0]) * kept[0],
+        START[1] + (scores[1] - START[1]) * kept[1],
+        START[2] + (scores[2] - START[2]) * kept[2],
+        START[3] + (scores[3] - START[3]) * kept[3],
+        START[4] + (scores[4] - START[4]) * kept[4],
+    )
 
 
 @lru_cache(maxsize=1024)
-def _decay(rounds: int) -> tuple[float, ...]:
+def _kept_shares(rounds: int) -> tuple[float, ...]:
     """Return the share of each score's excess over `START` that remains after so many good rounds."""
-    return tuple((1 - q) ** rounds for q in LOSSES)
+    return tuple((1 - loss) ** rounds for loss in LOSSES)

@@ -10,17 +10,18 @@ findings, and neither blocks or reads a clock.
     entry.py, route_state.py   what is known about one heartbeat, and about one of its routes
     senders.py, presence.py    what is known about one sender, and about one canary's session
     entry_table.py             the entries of all heartbeats
+    fast_path.py               the arrivals without a fault, in batches
     arrivals.py, silence.py    a route on which the heartbeat has arrived, and one on which it has not
     lookups.py, askers.py      what a lookup proves, and which canary makes it
     verdicts.py, settler.py    which verdict a route gets, and when
-    reports.py                 the findings about a heartbeat
+    reports.py                 the findings about a heartbeat, with closed_record.py
     sessions.py, rollouts.py   the trials of sessions
     calls.py                   the trials of new connections and reads, with call_series.py, call_places.py,
                                reached.py and failing_reads.py
     send_places.py             the node at which the trial of a send counts
     round_trips.py             the network's round trip, for the record of a heartbeat
-    remote.py                  which heartbeats other agents have sent, with remote_clock.py and
-                               remote_searches.py
+    remote.py                  which heartbeats other agents have sent, with remote_clock.py, remote_nodes.py
+                               and remote_searches.py
 
 The life of one heartbeat, by the time since it was sent:
 

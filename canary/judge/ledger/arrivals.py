@@ -60,8 +60,9 @@ class ArrivalRules:
             if at > self.overloaded_at + AFTERMATH_S:
                 self._add_flags(entry, state, flags | {Flag.DUPLICATED}, at)
             return
+        is_overtaken = entry.note_arrival_order(fact.receiver)
         # A receiver that was away may get new messages before those that were kept for it.
-        if entry.is_overtaken(fact.receiver) and state.excuse not in AWAY:
+        if is_overtaken and state.excuse not in AWAY:
             flags |= {Flag.REORDERED}
         state.receipt, state.flags = fact, flags
         # The labels name the node that has delivered it. With long polls, they keep the one that should have.

@@ -17,7 +17,7 @@ def askers_of(
     or was looked up before. One in `audit_each` heartbeats is sampled. `federated` are the shards whose nodes
     have stores of their own.
     """
-    if now >= entry.overdue_at and (missing := entry.missing()):
+    if now >= entry.overdue_at and (missing := entry.missing_receivers()):
         return missing
     if now >= entry.lookups.due_at:
         return _single_asker(entry, audit_each, federated)
@@ -34,7 +34,7 @@ def _single_asker(entry: LedgerEntry, audit_each: int, federated: Container[str]
         return ()
     if lookups.asker is None or lookups.asker not in attached:
         # Where servers federate, only the server of a receiver that lacks the heartbeat shows why.
-        missing = entry.missing() if entry.heartbeat.shard in federated else ()
+        missing = entry.missing_receivers() if entry.heartbeat.shard in federated else ()
         candidates = [name for name in attached if name in missing] or attached
         lookups.asker = choose_asker(candidates, entry.heartbeat.seq, sender.index, audit_each)
     return (lookups.asker,)

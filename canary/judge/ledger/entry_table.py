@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from canary.config import Heartbeats
 from canary.events import ACCEPTED, Acked, Canary, CanaryName, Heartbeat, HeartbeatId, Oracle, Route
 from canary.judge.batches import Arrivals, Completed
+from canary.judge.ledger.closed_record import compact_replacement
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.lookups import HeartbeatLookups
 from canary.judge.ledger.round_trips import RoundTrips
@@ -73,7 +74,7 @@ class EntryTable:
     def finish(self, entry: LedgerEntry) -> None:
         """Move the entry from the open to the finished ones."""
         if self.open.pop(entry.heartbeat.id, None):
-            self.finished[entry.heartbeat.id] = entry.whole_record() or entry
+            self.finished[entry.heartbeat.id] = compact_replacement(entry) or entry
             if len(self.finished) > self._kept:
                 self.finished.popitem(last=False)
 

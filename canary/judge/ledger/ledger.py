@@ -1,11 +1,7 @@
 """Applies each fact and each time limit to the entry of its heartbeat, and returns what follows.
 
-The package's docstring has the life of a heartbeat. An entry is *plain* while nothing has gone wrong with it.
-Its arrivals then take a fast path, in batches. Both paths give the same findings:
-
-    plain       _open_sent, _accept_plain, LedgerEntry.add_plain, _deliver_arrived, EntrySettler.conclude
-    any other   _open_sent, then _add_answer, ArrivalRules.receive and _advance_entry in any order,
-                EntrySettler.settle
+The package's docstring has the life of a heartbeat. While nothing has gone wrong, its entry is *plain*, and
+`FastPath` handles its arrivals. Otherwise the entry is *unfolded* to a state for each route (`entry.py`).
 
 Only the public methods return findings. All other code appends them to `HeartbeatReports.out`.
 
@@ -55,12 +51,13 @@ from canary.events import (
     Verdict,
     Withdrawn,
 )
-from canary.judge.batches import Batch, Deliveries, flat
+from canary.judge.batches import Batch, flat
 from canary.judge.ledger.arrivals import ArrivalRules
 from canary.judge.ledger.askers import as_asker_sees, askers_of
 from canary.judge.ledger.calls import CallJudge
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.entry_table import EntryTable
+from canary.judge.ledger.fast_path import FastPath
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, is_sampled
 from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reports import HeartbeatReports
@@ -116,14 +113,12 @@ class Ledger:
         self._open = self._entries.open
         self._report = HeartbeatReports(self._sessions, self._send_places)
         self._settler = EntrySettler(self._entries, self._report)
+        self._fast_path = FastPath(self._report, self._settler)
         self._arrivals = ArrivalRules(self._entries, self._presences, self._report, self._settler)
         self._silence = SilenceRules(self._open, self._presences, self._report)
-        self._due: list[tuple[float, HeartbeatId]] = []
+        self._checks: list[tuple[float, HeartbeatId]] = []
         """A heap of the times at which entries must be checked. An item is outdated, and is skipped, if its
         time differs from the entry's `wake_at`."""
-        self._arrived: dict[HeartbeatId, LedgerEntry] = {}
-        """The plain entries that are accepted and have arrivals without a verdict. `_deliver_arrived` reports
-        these together."""
 
     def __contains__(self, heartbeat: HeartbeatId) -> bool:
         return heartbeat in self._open or heartbeat in self._entries.finished
@@ -139,14 +134,13 @@ class Ledger:
         while index < len(facts):
             fact = facts[index]
             if type(fact) is Received and (entry := self._open.get(fact.heartbeat)) is not None:
-                next_index = entry.add_plain(facts, index)
-                if next_index > index:
-                    index = next_index
-                    self._note_arrived(entry)
+                added_count = self._fast_path.add_arrivals(entry, facts, index)
+                if added_count:  # one call takes all consecutive arrivals of a heartbeat
+                    index += added_count
                     continue
             self._observe(fact)
             index += 1
-        self._deliver_arrived()
+        self._fast_path.flush()
         return out
 
     def set_routes(self, routes: Iterable[Route]) -> None:
@@ -168,13 +162,13 @@ class Ledger:
         self._silence.excuse_absent(entry, sent.at, attached_by=earliest_at)
         if earliest_at < self._sessions.stalled_at:
             self._silence.void(entry, sent.at)
-        self._wake(entry, entry.overdue_at)
+        self._schedule_check(entry, entry.overdue_at)
         return out
 
     def excuse(
         self, heartbeat: HeartbeatId, receivers: Collection[CanaryName], at: float, reason: str
     ) -> list[Finding | Batch]:
-        """Void the silence of these receivers of one heartbeat, and return the findings that follow."""
+        """Excuse these receivers for not having one heartbeat, with the verdict VOID."""
         out = self._report.out = []
         if entry := self._open.get(heartbeat):
             for receiver, state in entry.routes.items():
@@ -192,7 +186,7 @@ class Ledger:
         The heartbeat is reported as reordered if one that was sent after `at` arrives before it.
         """
         entry = self._open.get(heartbeat) or self._entries.finished.get(heartbeat)
-        if isinstance(entry, LedgerEntry):  # the others have arrived everywhere
+        if isinstance(entry, LedgerEntry):  # a compact record has arrived everywhere, and needs no time
             entry.accepted_at = min(entry.accepted_at, at)
 
     def place_of_send(self, sender: End) -> End:
@@ -205,8 +199,8 @@ class Ledger:
     def advance_all(self, now: float) -> list[Finding | Batch]:
         """Return the findings that are due at `now`. Pass all earlier facts to `observe` first."""
         out = self._report.out = []
-        while self._due and self._due[0][0] <= now:
-            wake_at, heartbeat_id = heappop(self._due)
+        while self._checks and self._checks[0][0] <= now:
+            wake_at, heartbeat_id = heappop(self._checks)
             entry = self._open.get(heartbeat_id)
             if entry is not None and entry.wake_at == wake_at:
                 self._advance_entry(entry, now)
@@ -217,11 +211,11 @@ class Ledger:
 
     def next_deadline(self) -> float | None:
         """Return the time at which `advance` must be called next, or None if no call is needed."""
-        while self._due and self._due[0][1] not in self._open:
-            heappop(self._due)  # its heartbeat was settled earlier
+        while self._checks and self._checks[0][1] not in self._open:
+            heappop(self._checks)  # its heartbeat was settled earlier
         period_ends_at = self._sessions.period_ends_at
-        if self._due and self._due[0][0] < period_ends_at:
-            return self._due[0][0]
+        if self._checks and self._checks[0][0] < period_ends_at:
+            return self._checks[0][0]
         return period_ends_at if period_ends_at < inf else None
 
     @property
@@ -229,9 +223,11 @@ class Ledger:
         """The number of heartbeats that await their last verdict or the answer of a lookup."""
         return len(self._open)
 
+    # --- facts ----------------------------------------------------------------------------------------------
+
     def _observe(self, fact: Fact) -> None:
         """Process one fact. The three frequent kinds come first, and avoid the slow `match`."""
-        if type(fact) is Alive:
+        if type(fact) is Alive:  # a sign of life from a session
             presence = self._presences.get(fact.canary)
             if presence is None:
                 return
@@ -241,11 +237,21 @@ class Ledger:
                 self._follow_poll(presence, fact.node)
         elif type(fact) is Sent:
             self._open_sent(fact.heartbeat, fact.at)
-        elif type(fact) is Acked and self._accept_plain(fact):
-            return
+        elif type(fact) is Acked:
+            self._observe_acked(fact)
         else:
-            self._deliver_arrived()  # first, because this fact may change their entries
             self._observe_rare(fact)
+
+    def _observe_acked(self, acked: Acked) -> None:
+        """Apply the shard's confirmation. If it is the first answer, a plain entry stays plain."""
+        entry = self._open.get(acked.heartbeat)
+        if entry is None or entry.arrivals is None or entry.answered_at is not None:
+            self._observe_rare(acked)
+            return
+        self._accept(entry, acked)
+        entry.answered_at, entry.answer = acked.at, ACCEPTED
+        self._report.send(entry, acked.at, None, "")
+        self._fast_path.release_waiting(entry, acked.at)
 
     def _follow_poll(self, receiver: Presence, node: str) -> None:
         """Label the awaited heartbeats of a long-polling receiver with the node that has answered its poll.
@@ -253,7 +259,7 @@ class Ledger:
         Behind a load balancer, each poll may reach another node. The first one that answers after a heartbeat
         was accepted had to deliver it. If it arrives only with a later poll, the later node is not at fault.
         """
-        self._deliver_arrived()
+        self._fast_path.flush()
         self._sessions.note_poll(receiver, node)
         if node == UNKNOWN:
             return
@@ -266,6 +272,7 @@ class Ledger:
                 state.is_polled = True
 
     def _observe_rare(self, fact: Fact) -> None:
+        self._fast_path.flush()  # first, because this fact may unfold an entry
         match fact:
             case Received():
                 self._arrivals.receive(fact)
@@ -277,7 +284,7 @@ class Ledger:
                 if entry := self._open.get(fact.heartbeat):
                     entry.user = fact.user
                     if fact.node:
-                        entry.move_sender(fact.node, fact.build)
+                        entry.set_sending_node(fact.node, fact.build)
             case Tried():
                 self._report.out += self.calls.observe(fact)
             case Attached():
@@ -318,7 +325,7 @@ class Ledger:
             self._silence.excuse_absent(entry, at)
         if at < self._sessions.stalled_at:  # sent during a stall whose fact was observed first
             self._silence.void(entry, at)
-        self._wake(entry, entry.overdue_at)
+        self._schedule_check(entry, entry.overdue_at)
 
     def _open_resumed(self, heartbeat: Heartbeat, at: float) -> None:
         # The agent was not running since the heartbeat was sent, so silence is excused as its own fault.
@@ -331,44 +338,10 @@ class Ledger:
             state.live = Live.EXCUSED
             state.excuse, state.excuse_reason = Verdict.VOID, "the agent restarted"
         if entry.routes:
-            self._wake(entry, at)
-        else:  # today's plan has no such sender: close it, or the journal would wait for it for ever
+            self._schedule_check(entry, at)
+        else:  # the plan no longer has its sender. Close it, or the journal would wait for it for ever
             self._settler.close(entry, at)
             self._entries.finish(entry)
-
-    # --- plain heartbeats: accepted, and in time and without a fault at each receiver -----------------------
-
-    def _accept_plain(self, acked: Acked) -> bool:
-        """Apply the first answer about a plain heartbeat. For any other, do nothing and return False."""
-        entry = self._open.get(acked.heartbeat)
-        if entry is None or entry.arrivals is None or entry.answered_at is not None:
-            return False
-        self._accept(entry, acked)
-        entry.answered_at, entry.answer = acked.at, ACCEPTED
-        self._report.send(entry, acked.at, None, "")
-        for place in entry.unreported:
-            entry.arrivals.settled_at[place] = acked.at
-        self._note_arrived(entry)
-        return True
-
-    def _note_arrived(self, entry: LedgerEntry) -> None:
-        # An arrival counts when the answer is known, which names the accepting node.
-        if entry.acked is not None and entry.unreported:
-            self._arrived[entry.heartbeat.id] = entry
-
-    def _deliver_arrived(self) -> None:
-        """Report the arrivals of plain heartbeats as delivered, in one batch for each heartbeat."""
-        for entry in self._arrived.values():
-            table = entry.arrivals
-            assert table is not None
-            places = entry.unreported
-            entry.unreported = []
-            entry.undecided -= len(places)
-            at = table.settled_at[places[-1]]
-            is_whole = len(places) == len(table.routes)
-            self._report.out.append(Deliveries(table, range(len(places)) if is_whole else places, at))
-            self._settler.conclude(entry, at)
-        self._arrived.clear()
 
     # --- answers of the shard, its store and its replay -----------------------------------------------------
 
@@ -392,13 +365,17 @@ class Ledger:
                 self._record_send_result(entry, at, Kind.UNACKED, reason, fact.code)
                 self._silence.excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
             case Looked():
-                fact = as_asker_sees(entry, fact)
-                counts = entry.counts(fact) and fact.asker in self._presences
-                has_arrived = fact.asker not in entry.missing()
-                for answer, failed in entry.lookups.add(fact, counts, has_arrived):
-                    self._report.lookup(entry, answer, failed, fact.at)
+                self._add_lookup(entry, as_asker_sees(entry, fact))
+
+    def _add_lookup(self, entry: LedgerEntry, looked: Looked) -> None:
+        """Store the answer of a lookup, and report the trials that it decides, also of earlier lookups."""
+        counts = entry.is_valid_evidence(looked) and looked.asker in self._presences
+        has_arrived = looked.asker not in entry.missing_receivers()
+        for answer, failed in entry.lookups.add(looked, counts, has_arrived):
+            self._report.lookup(entry, answer, failed, looked.at)
 
     def _accept(self, entry: LedgerEntry, acked: Acked) -> None:
+        """Record the accepting node, and schedule a lookup if the heartbeat is in the sample."""
         sender = entry.sender
         if sender and not sender.is_remote:
             self._send_places.note_accepted(sender.presence, entry.sender_end.node, acked.node)
@@ -407,7 +384,7 @@ class Ledger:
             return
         if is_sampled(entry.heartbeat.seq, sender.index, self._audit_each):
             entry.lookups.due_at = acked.at + AUDIT_AFTER_S
-            self._wake(entry, entry.lookups.due_at)
+            self._schedule_check(entry, entry.lookups.due_at)
 
     def _record_send_result(
         self, entry: LedgerEntry, at: float, failed: Kind | None, answer: str, code: ErrorCode | None = None
@@ -431,12 +408,13 @@ class Ledger:
         entry.lookups.advance(now)
         self._settler.settle(entry, now)
         if entry.heartbeat.id in self._open:
-            self._look_up(entry, now)
-            self._wake(entry, entry.next_wake_at(now))
+            self._request_lookups(entry, now)
+            self._schedule_check(entry, entry.next_wake_at(now))
 
     def _pass_deadline(self, entry: LedgerEntry, now: float) -> None:
         was_final = entry.is_answer_final
         entry.deadline_passed = True
+        # This reports nothing if the send was answered, because each send has at most one trial.
         self._report.send(
             entry, now, Kind.UNACKED, "no answer by the deadline", ErrorCode(ErrorClass.TIMEOUT)
         )
@@ -448,7 +426,7 @@ class Ledger:
         else:  # the routes that are still silent are those that were not counted as missed
             self._silence.excuse_routes(entry, now, Verdict.DETACHED, "no sign of life from the session")
 
-    def _look_up(self, entry: LedgerEntry, now: float) -> None:
+    def _request_lookups(self, entry: LedgerEntry, now: float) -> None:
         """Request the lookups that are due. Those of an accepted heartbeat go on even if it arrives."""
         lookups = entry.lookups
         pending = lookups.pending()
@@ -458,7 +436,7 @@ class Ledger:
                 lookups.due_at = min(lookups.due_at, now)  # from now on it is treated like a sampled one
             self._report.out.append(AuditDue(entry.heartbeat, askers, pending, now))
 
-    def _wake(self, entry: LedgerEntry, at: float) -> None:
+    def _schedule_check(self, entry: LedgerEntry, at: float) -> None:
         if at < entry.wake_at:
             entry.wake_at = at
-            heappush(self._due, (at, entry.heartbeat.id))
+            heappush(self._checks, (at, entry.heartbeat.id))

@@ -1,42 +1,36 @@
-"""Follows the senders of other agents, so that the ledger can judge their routes to this agent's receivers.
+"""Finds out which heartbeats other agents have sent, so that the ledger can *expect* them at this agent.
 
-The *ledger* decides what became of each heartbeat that it *expects*.
+A heartbeat of another agent becomes known in one of three ways. Each begins with a `Discovered` fact:
 
-An agent observes its own senders. Of the others it knows only what reaches it, in three ways:
+    live        it arrives at one receiver. So the shard has accepted it, and all receivers must get it
+    reported    a later heartbeat contains a *report* of the shard's answers to the last few sends
+    searched    while the next heartbeat of a sender is overdue, the store is searched for new ones
 
-    live        a heartbeat arrives at one receiver: the shard has accepted it, so all of them must get it
-    reported    a later heartbeat says what became of those before it
-    searched    while the next heartbeat of a sender is overdue, the message store is searched for new ones
+Only accepted heartbeats are expected. The sending agent judges those that were refused or never sent.
 
-Only a heartbeat that the shard has accepted is expected, whichever way this became known. One that was never
-sent, or that the shard refused, is no evidence against the shard: the agent that should have sent it judges
-that.
+For example, heartbeat 7 of a sender arrives, and reports that 6 was accepted and 5 was refused. The ledger
+then gets `SentElsewhere` and `Acked` for 7 and 6, and judges them like its own. If 5 had got no answer, it
+would be *unclear*, and the store would be searched for it.
 
-This module decides what to expect. `remote_searches.py` decides when to search, and `remote_clock.py` when a
-heartbeat was due. None of them reads a clock or does I/O. The id of a heartbeat is `EPOCH.SENDER.SEQ`, where
-the *epoch* names one run of the sending agent. The *offset* of a run is the difference between its clock and
-that of this agent.
+The id of a heartbeat is `EPOCH.SENDER.SEQ`, where the *epoch* names one run of the sending agent. The
+*offset* of a run is the difference between its clock and that of this agent.
 
-Each of the three ways begins with a `Discovered` fact; read `RemoteSenders._discover` first. For example,
-heartbeat 7 of a sender arrives, and reports that 6 was accepted and 5 was refused. The ledger then gets
-`SentElsewhere` and `Acked` for 7 and 6, and judges them like its own. If 5 had got no answer, it would be
-*unclear*, and the store would be searched for it.
+Read `RemoteSenders._discover` first. `remote_clock.py` decides when a heartbeat was due, `remote_nodes.py`
+which node accepted it, and `remote_searches.py` when to search.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from math import inf
 from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config import Heartbeats
 from canary.events import (
-    UNKNOWN,
     Acked,
     Attached,
     Canary,
     CanaryName,
     Discovered,
-    EarlierSend,
     Fact,
     Heartbeat,
     HeartbeatId,
@@ -50,6 +44,7 @@ from canary.events import (
     Skipped,
 )
 from canary.judge.ledger.remote_clock import CLOCK_DOUBT_S, RemoteClock
+from canary.judge.ledger.remote_nodes import NODE_WITHIN_S, AcceptingNodes, AssumedNode
 from canary.judge.ledger.remote_searches import (
     SEARCH_AFTER_S,
     FollowedSender,
@@ -57,10 +52,6 @@ from canary.judge.ledger.remote_searches import (
     epoch_of,
     seq_of,
 )
-
-NODE_WITHIN_S = 2.0
-"""How long to wait for the report that names the node which accepted a heartbeat, if the sender's address has
-several nodes."""
 
 KNOWN_MAX = 8192
 """Heartbeats that are remembered, so that none is expected twice: more than the ledger remembers."""
@@ -74,9 +65,6 @@ GAP_MAX = 12
 CLOCKS_MAX = 16
 """Runs of other agents that have ended and whose clock is remembered."""
 
-NODES_PER_RECEIVER = 16
-"""Nodes whose build is remembered, for each receiver. Each deploy may bring new names."""
-
 
 class RemoteAcceptance(NamedTuple):
     """The shard accepted another agent's heartbeat at the time `at` or earlier."""
@@ -89,16 +77,8 @@ RemoteFinding = SentElsewhere | Acked | Received | RemoteAcceptance | SearchDue 
 """The events that `RemoteSenders` returns. The ledger must process them in the same order."""
 
 
-class _AssumedNode(NamedTuple):
-    """The node that probably accepted a heartbeat. A later one may report the real node by `until_at`."""
-
-    until_at: float
-    node: str
-    build: str
-
-
 class RemoteSenders:
-    """Finds out which heartbeats other agents have sent to the canaries of this agent.
+    """Follows the `senders` of other agents, on behalf of the `receivers` of this one.
 
     Pass every fact to `observe` before the ledger gets it, and call `advance` at the time that
     `next_deadline` returns. `channels` are the channels of each shard.
@@ -122,21 +102,16 @@ class RemoteSenders:
             )
             shard.senders.append(sender)
         self._shard_of = {canary.name: canary.shard for canary in receivers if canary.shard in self._shards}
-        """The receivers of this agent on shards that have remote senders."""
+        """The shard of each receiver, if that shard has remote senders."""
         self._clocks: dict[str, RemoteClock] = {}
         """By epoch."""
         self._known: dict[HeartbeatId, None] = {}
         """The heartbeats that must not be expected again, oldest first."""
         self._maybe_old: dict[HeartbeatId, None] = {}
-        """Those of `_known` that were never expected, because `_may_be_old`. If one of them arrives live, it
-        was not old. It then leaves both sets, and is discovered again."""
+        """Those of `_known` that were not expected, because they may be older than this agent's sessions."""
         self._early_arrivals: dict[HeartbeatId, list[Received]] = {}
         """The arrivals of heartbeats that are not known yet."""
-        self._assumed_nodes: dict[HeartbeatId, _AssumedNode] = {}
-        """The expected heartbeats whose accepting node was not reported yet."""
-        self._builds: dict[str, str] = {}
-        """The build of each node, by the sessions of this agent. The node with the oldest session is
-        first."""
+        self._nodes = AcceptingNodes(len(self._shard_of))
         self._wake_at = inf
         self._is_closed = False
         self.is_needed = bool(self._shards)
@@ -155,13 +130,13 @@ class RemoteSenders:
         match fact:
             case Received():
                 if fact.receiver in self._shard_of and fact.heartbeat not in self._known:
-                    self._hold(fact)
+                    self._hold_early_arrival(fact)
             case Sent() if fact.heartbeat.shard in self._shards:
                 self._remember(fact.heartbeat.id)  # the ledger knows it, so its arrivals need not be held
             case Discovered() if not self._is_closed:
-                return list(self._discover(fact))
+                return self._discover(fact)
             case Attached() if fact.canary in self._shard_of:
-                self._note_build(fact)
+                self._nodes.note_build(fact)
                 self._begin_expecting(self._shards[self._shard_of[fact.canary]], fact.at)
             case Resumed():  # an earlier run of this agent has sent it, so the ledger knows it too
                 self._remember(fact.heartbeat.id)
@@ -176,11 +151,7 @@ class RemoteSenders:
         """
         if now < self._wake_at:
             return []
-        findings: list[RemoteFinding] = []
-        for heartbeat_id, assumed in list(self._assumed_nodes.items()):
-            if assumed.until_at <= now:
-                del self._assumed_nodes[heartbeat_id]
-                findings.append(Acked(heartbeat_id, now, assumed.node, assumed.build))
+        findings: list[RemoteFinding] = [*self._nodes.expire(now)]
         if not self._is_closed:
             for shard in self._shards.values():
                 findings += shard.give_up(now)
@@ -204,12 +175,12 @@ class RemoteSenders:
         ]
 
     def _next_wake_at(self) -> float:
-        times = [assumed.until_at for assumed in self._assumed_nodes.values()]
+        times = [assumed.until_at for assumed in self._nodes.assumed.values()]
         if not self._is_closed:
             times += [shard.search_at() for shard in self._shards.values()]
         return min(times, default=inf)
 
-    def _wake(self, at: float) -> None:
+    def _wake_by(self, at: float) -> None:
         self._wake_at = min(self._wake_at, at)
 
     # --- what is known --------------------------------------------------------------------------------------
@@ -222,17 +193,13 @@ class RemoteSenders:
         shard.since_at = at
         for sender in shard.senders:
             sender.next_due_at = min(sender.next_due_at, at + sender.period_s)
-        self._wake(shard.search_at())
+        self._wake_by(shard.search_at())
 
-    def _note_build(self, session: Attached) -> None:
-        self._builds.pop(session.node, None)
-        put_bounded(self._builds, session.node, session.build, NODES_PER_RECEIVER * len(self._shard_of))
-
-    def _hold(self, fact: Received) -> None:
+    def _hold_early_arrival(self, fact: Received) -> None:
         """Keep the arrival of an unknown heartbeat until `_expect` passes it on.
 
-        Its `Discovered` may still come. A copy whose text was altered on its way causes none. The heartbeat
-        may then become known through an intact copy, a search, or the report in a later one.
+        Its `Discovered` may still come. A corrupted copy causes no `Discovered`, but the heartbeat may become
+        known through an intact copy, a search or a report.
         """
         arrivals = self._early_arrivals.get(fact.heartbeat, [])
         arrivals.append(fact)
@@ -241,146 +208,154 @@ class RemoteSenders:
     def _remember(self, heartbeat: HeartbeatId) -> None:
         put_bounded(self._known, heartbeat, None, KNOWN_MAX)
 
-    def _discover(self, found: Discovered) -> Iterator[RemoteFinding]:
+    # --- a heartbeat has arrived or was found ---------------------------------------------------------------
+
+    def _discover(self, found: Discovered) -> list[RemoteFinding]:
         """Expect a heartbeat that has arrived or was found, and the earlier ones that it reports."""
-        epoch, sender_name, _ = found.heartbeat.split(".")
-        sender = self._senders.get(CanaryName(sender_name))
-        if found.arrived and found.heartbeat in self._maybe_old:  # it is new, and the search was faster
+        if found.arrived and found.heartbeat in self._maybe_old:
+            # It is not old after all: a search has only found it before it arrived.
             del self._maybe_old[found.heartbeat]
             self._known.pop(found.heartbeat, None)
+        epoch, sender_name, _ = found.heartbeat.split(".")
+        sender = self._senders.get(CanaryName(sender_name))
         if sender is None or sender.canary.shard != found.shard:
-            return  # today's plan does not have the sender
+            return []  # the present plan does not have the sender
         if found.heartbeat in self._known:
-            return
+            return []
+
         clock = self._clock(epoch)
-        # The estimated due time, the latest possible one, and the error of the estimate (None: unknown).
-        due_at, latest_at, error_s = clock.convert(found)
-        is_clock_unknown = error_s is None and not clock.has_arrival  # `due_at` may then be far too late
-        if is_clock_unknown:
+        due_at, latest_due_at, error_s = clock.convert(found)
+        is_offset_unknown = error_s is None and not clock.has_arrival  # `due_at` may then be far too late
+        if is_offset_unknown:
             sender.note_search(epoch, found.at)
             if self._may_be_old(sender, found):
                 self._remember(found.heartbeat)
                 put_bounded(self._maybe_old, found.heartbeat, None, HELD_MAX)
-                return
+                return []
+
         report = found.report or SenderReport()  # older versions send none
         heartbeat = sender.heartbeat(found.heartbeat, found.seq, due_at, found.due_wall)
-        # It became known at `found.at`. It was sent `lag_s` after it was due, so `sent_at` is the latest time
-        # at which that can have been.
-        sent = SentElsewhere(heartbeat, found.at, latest_at + report.lag_s, error_s)
-        # If the sender's address has a single node, that node has accepted the heartbeat. Otherwise only the
-        # report in a later heartbeat names it for certain.
-        yield from self._expect(sender, sent, report.node, report.build, is_certain=bool(sender.canary.node))
-        doubt_s = latest_at - due_at
-        for steps_back, earlier in enumerate(report.earlier, start=1):
-            yield from self._add_earlier(sender, sent, doubt_s, found.seq - steps_back, earlier)
+        sent = SentElsewhere(heartbeat, at=found.at, sent_at=latest_due_at + report.lag_s, error_s=error_s)
+        acked = self._nodes.acked(sender.canary, found.heartbeat, found.at, report.node, report.build)
+        has_single_node = bool(sender.canary.node)
+        findings = self._expect(sender, sent, acked, is_node_certain=has_single_node)
+        findings += self._apply_report(sender, sent, report, doubt_s=latest_due_at - due_at)
         if due_at > sender.newest_due_at:
-            self._mark_gap_unclear(sender, heartbeat, len(report.earlier), found.period_s)
-            sender.newest, sender.newest_due_at = found.heartbeat, due_at
-            sender.period_s = found.period_s
-            sender.next_due_at = due_at + found.period_s
-            sender.is_away = False
+            self._set_newest(sender, heartbeat, len(report.earlier), found.period_s)
+        return findings
 
-    def _may_be_old(self, sender: FollowedSender, found: Discovered) -> bool:
-        """Return True if a heartbeat from the store may have been sent before this agent started.
+    def _expect(
+        self, sender: FollowedSender, sent: SentElsewhere, acked: Acked, is_node_certain: bool
+    ) -> list[RemoteFinding]:
+        """Return the findings that make the ledger expect a new heartbeat, and its arrivals so far.
 
-        It must then not be expected, because it would count as missing at every receiver. The offset of its
-        run is not known, so its due time does not show its age. Only the first search that finds heartbeats
-        of a run can find old ones. A heartbeat that only a later search finds counts as new.
+        If the node is not certain, `acked` is held back for at most `NODE_WITHIN_S` after the send.
         """
-        is_first_search = found.at == sender.first_found_at
-        if not is_first_search:
-            return False
-        shard = self._shards[sender.canary.shard]
-        has_just_started = found.at < shard.since_at + shard.patience_s
-        if has_just_started:
-            return True
-        # Later on, a search may still reach back to an earlier run of the sender. Two runs on one machine
-        # usually have about the same offset, so that of the last known run dates the heartbeat. If the result
-        # is in the future, the offsets differ, and the age stays unknown.
-        last_clock = self._clocks.get(epoch_of(sender.newest))
-        if last_clock is None or not last_clock.has_arrival:
-            return False
-        due_at = found.due_at + last_clock.fastest_s
-        return due_at < shard.since_at or due_at > found.at + CLOCK_DOUBT_S
+        heartbeat_id = sent.heartbeat.id
+        sender.unclear.pop(heartbeat_id, None)
+        self._remember(heartbeat_id)
+        arrivals = self._early_arrivals.pop(heartbeat_id, ())
+        if sent.heartbeat.due_at < self._shards[sender.canary.shard].since_at:
+            return []  # no receiver of this agent had a session yet
+        if is_node_certain:
+            return [sent, acked, *arrivals]
+        until_at = sent.sent_at + NODE_WITHIN_S
+        self._nodes.assumed[heartbeat_id] = AssumedNode(until_at, acked.node, acked.build)
+        self._wake_by(until_at)
+        return [sent, *arrivals]
 
     def _clock(self, epoch: str) -> RemoteClock:
         """Return the clock of one run of another agent, and mark it as the most recently used."""
-        # At the limit, the clock that was used longest ago is dropped. Each run that sends has a sender of
-        # its own, so there is room for all of those, and for `CLOCKS_MAX` that have ended.
+        # At most one run for each sender is active, so the limit leaves room for `CLOCKS_MAX` ended runs.
         clock = self._clocks.pop(epoch, None) or RemoteClock()
         put_bounded(self._clocks, epoch, clock, CLOCKS_MAX + len(self._senders))
         return clock
 
-    def _expect(
-        self, sender: FollowedSender, sent: SentElsewhere, node: str, build: str, is_certain: bool
-    ) -> Iterator[RemoteFinding]:
-        """Yield the findings that make the ledger expect a heartbeat, unless it does already.
+    def _may_be_old(self, sender: FollowedSender, found: Discovered) -> bool:
+        """Return True if a heartbeat from the store may have been sent before this agent started.
 
-        With `is_certain`, `node` has accepted the heartbeat, and `Acked` follows at once. Otherwise its
-        sender only assumes so. `Acked` then waits for a second call with the certain node, at most until
-        `NODE_WITHIN_S` after the send.
+        It must then not be expected, because it would count as missing at every receiver. This is asked only
+        while the offset of its run is unknown, so that its due time does not show its age.
         """
-        heartbeat_id, at = sent.heartbeat.id, sent.at
+        is_first_search = found.at == sender.first_found_at
+        if not is_first_search:
+            return False  # the first search that found heartbeats of this run has found the old ones
+        shard = self._shards[sender.canary.shard]
+        has_just_started = found.at < shard.since_at + shard.patience_s
+        if has_just_started:
+            return True
+        # A later search may still reach back to an earlier run of the sender. Two runs on one machine usually
+        # have about the same offset, so date the heartbeat with the offset of the last known run.
+        last_clock = self._clocks.get(epoch_of(sender.newest))
+        if last_clock is None or not last_clock.has_arrival:
+            return False
+        due_at = found.due_at + last_clock.fastest_s
+        is_in_future = due_at > found.at + CLOCK_DOUBT_S  # then the offsets differ, and the age stays unknown
+        return due_at < shard.since_at or is_in_future
+
+    # --- the heartbeats before it ---------------------------------------------------------------------------
+
+    def _apply_report(
+        self, sender: FollowedSender, later: SentElsewhere, report: SenderReport, doubt_s: float
+    ) -> list[RemoteFinding]:
+        """Apply what the heartbeat `later` reports about the ones before it.
+
+        Because of the error of the clocks, each may have been due up to `doubt_s` later than estimated.
+        """
+        findings: list[RemoteFinding] = []
+        epoch = epoch_of(later.heartbeat.id)
+        for steps_back, earlier in enumerate(report.earlier, start=1):
+            seq = later.heartbeat.seq - steps_back
+            heartbeat_id = HeartbeatId(f"{epoch}.{sender.canary.name}.{seq}")
+            due_at = later.heartbeat.due_at - earlier.ago_s
+            latest_due_at = due_at + doubt_s
+            match earlier.answer:
+                case SendAnswer.ACCEPTED:
+                    due_wall = later.heartbeat.due_wall - earlier.ago_s
+                    heartbeat = sender.heartbeat(heartbeat_id, seq, due_at, due_wall)
+                    sent = SentElsewhere(heartbeat, later.at, latest_due_at + earlier.lag_s, later.error_s)
+                    findings += self._confirm(sender, sent, earlier.node, earlier.build)
+                    findings.append(RemoteAcceptance(heartbeat_id, latest_due_at + earlier.answered_s))
+                case SendAnswer.WAITING | SendAnswer.UNANSWERED:
+                    self._mark_unclear(sender, heartbeat_id, due_at)
+                case SendAnswer.REFUSED | SendAnswer.SKIPPED:
+                    sender.unclear.pop(heartbeat_id, None)
+        return findings
+
+    def _confirm(
+        self, sender: FollowedSender, sent: SentElsewhere, node: str, build: str
+    ) -> list[RemoteFinding]:
+        """Apply the report that `node` has accepted a heartbeat, which may be known already."""
+        heartbeat_id = sent.heartbeat.id
+        if heartbeat_id not in self._known:
+            acked = self._nodes.acked(sender.canary, heartbeat_id, sent.at, node, build)
+            return self._expect(sender, sent, acked, is_node_certain=True)
         sender.unclear.pop(heartbeat_id, None)
-        node = node or sender.canary.node or UNKNOWN
-        build = build or self._builds.get(node, UNKNOWN)
-        if heartbeat_id in self._known:
-            if is_certain and heartbeat_id in self._assumed_nodes:
-                del self._assumed_nodes[heartbeat_id]
-                yield Acked(heartbeat_id, at, node, build)
-            return
-        self._remember(heartbeat_id)
-        held = self._early_arrivals.pop(heartbeat_id, ())
-        if sent.heartbeat.due_at < self._shards[sender.canary.shard].since_at:
-            return  # no receiver of this agent had a session yet
-        yield sent
-        if is_certain:
-            yield Acked(heartbeat_id, at, node, build)
-        else:
-            self._assumed_nodes[heartbeat_id] = _AssumedNode(sent.sent_at + NODE_WITHIN_S, node, build)
-            self._wake(sent.sent_at + NODE_WITHIN_S)
-        yield from held
+        if heartbeat_id not in self._nodes.assumed:
+            return []
+        del self._nodes.assumed[heartbeat_id]
+        return [self._nodes.acked(sender.canary, heartbeat_id, sent.at, node, build)]
 
-    def _add_earlier(
-        self, sender: FollowedSender, later: SentElsewhere, doubt_s: float, seq: int, earlier: EarlierSend
-    ) -> Iterator[RemoteFinding]:
-        """Apply what the heartbeat `later` reports about the earlier one with the number `seq`.
-
-        Because of the error of the clocks, each may have been due up to `doubt_s` later than assumed. The
-        earlier one was due `ago_s` before `later`. From that due time, it was sent after `lag_s`, and
-        answered after `answered_s`.
-        """
-        heartbeat_id = HeartbeatId(f"{epoch_of(later.heartbeat.id)}.{sender.canary.name}.{seq}")
-        due_at = later.heartbeat.due_at - earlier.ago_s
-        due_wall = later.heartbeat.due_wall - earlier.ago_s
-        latest_at = due_at + doubt_s
-        match earlier.answer:
-            case SendAnswer.ACCEPTED:
-                heartbeat = sender.heartbeat(heartbeat_id, seq, due_at, due_wall)
-                sent = SentElsewhere(heartbeat, later.at, latest_at + earlier.lag_s, later.error_s)
-                yield from self._expect(sender, sent, earlier.node, earlier.build, is_certain=True)
-                yield RemoteAcceptance(heartbeat_id, latest_at + earlier.answered_s)
-            case SendAnswer.WAITING | SendAnswer.UNANSWERED:
-                self._mark_unclear(sender, heartbeat_id, due_at)
-            case SendAnswer.REFUSED | SendAnswer.SKIPPED:
-                sender.unclear.pop(heartbeat_id, None)
-
-    def _mark_gap_unclear(
+    def _set_newest(
         self, sender: FollowedSender, heartbeat: Heartbeat, reported_count: int, period_s: float
     ) -> None:
-        """Mark the heartbeats after the sender's `newest` as unclear, up to those that `heartbeat` reports.
+        """Make `heartbeat` the sender's newest. Those in the gap that it does not report become unclear.
 
         Older versions of canary report nothing about earlier heartbeats, and others only about the last few.
-        For example, if `newest` is 10, and 16 reports 15 and 14, then 11 to 13 become unclear.
+        For example, if the newest was 10, and 16 reports 15 and 14, then 11 to 13 become unclear.
         """
         epoch = epoch_of(heartbeat.id)
         is_same_run = sender.newest.startswith(f"{epoch}.")
-        newest_seq = seq_of(sender.newest) if is_same_run else -1
-        for seq in range(max(newest_seq + 1, heartbeat.seq - GAP_MAX), heartbeat.seq - reported_count):
+        gap_start = seq_of(sender.newest) + 1 if is_same_run else 0
+        for seq in range(max(gap_start, heartbeat.seq - GAP_MAX), heartbeat.seq - reported_count):
             due_at = heartbeat.due_at - (heartbeat.seq - seq) * period_s
             self._mark_unclear(sender, HeartbeatId(f"{epoch}.{sender.canary.name}.{seq}"), due_at)
+        sender.newest, sender.newest_due_at = heartbeat.id, heartbeat.due_at
+        sender.period_s = period_s
+        sender.next_due_at = heartbeat.due_at + period_s
+        sender.is_away = False
 
     def _mark_unclear(self, sender: FollowedSender, heartbeat_id: HeartbeatId, due_at: float) -> None:
         if heartbeat_id not in self._known and due_at >= self._shards[sender.canary.shard].since_at:
             sender.unclear[heartbeat_id] = due_at
-            self._wake(due_at + SEARCH_AFTER_S)
+            self._wake_by(due_at + SEARCH_AFTER_S)

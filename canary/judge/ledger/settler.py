@@ -5,6 +5,7 @@ closed    all routes of the heartbeat are settled, and its record is reported
 finished  its lookups are over too. Only a late or duplicate arrival can still change it
 """
 
+from canary.judge.ledger.closed_record import record_of
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.entry_table import EntryTable
 from canary.judge.ledger.reports import HeartbeatReports
@@ -62,7 +63,7 @@ class EntrySettler:
     def close(self, entry: LedgerEntry, at: float) -> None:
         """Report the record of a heartbeat. A later change reports it again."""
         is_first = entry.closed is None
-        entry.closed = entry.record(at)
+        entry.closed = record_of(entry, at)
         self._report.out.append(entry.closed)
         if entry.is_record_due and entry.lookups.is_over:
             entry.is_record_due = False

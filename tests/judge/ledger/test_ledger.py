@@ -25,8 +25,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import flat
-from canary.judge.ledger import Ledger
-from canary.judge.ledger.entry import LedgerEntry
+from canary.judge.ledger import Ledger, entry_table
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, LAST_ANSWER_S
 from tests.judge.ledger_rig import (
     AFAR,
@@ -285,7 +284,7 @@ def test_a_settled_heartbeat_is_restored_from_its_record(monkeypatch):
 
     restored = findings()
     monkeypatch.setattr(
-        LedgerEntry, "whole_record", lambda _: None
+        entry_table, "compact_replacement", lambda _: None
     )  # the ledger keeps the heartbeat as it is
     assert restored == findings()
 

@@ -23,8 +23,9 @@ from canary.events import (
     Skipped,
     Stamp,
 )
-from canary.judge.ledger.remote import CLOCKS_MAX, HELD_MAX, NODE_WITHIN_S, RemoteAcceptance, RemoteSenders
+from canary.judge.ledger.remote import CLOCKS_MAX, HELD_MAX, RemoteAcceptance, RemoteSenders
 from canary.judge.ledger.remote_clock import CLOCK_DOUBT_S, RemoteClock
+from canary.judge.ledger.remote_nodes import NODE_WITHIN_S
 from canary.judge.ledger.remote_searches import SEARCH_AFTER_S, SEARCH_IDLE_S
 
 TIMES = Heartbeats(period_s=1, deadline_s=5, pause_allowance_s=3, audit_window_s=10)
