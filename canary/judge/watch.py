@@ -239,7 +239,7 @@ class Watch:
         self._resumed += self._detector.resume(shards, now)
 
     def close_remote(self) -> None:
-        """Begin the end of a run. No more heartbeats of other agents are expected, so `unsettled` can be 0."""
+        """Stop expecting heartbeats of other agents at the end of a run, so that `unsettled` can be 0."""
         self._remote.close()
         self._meter.stop_remote()
         self._probes.end()
