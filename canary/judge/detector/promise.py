@@ -22,6 +22,9 @@ from canary.plan import Plan
 
 SHARES = (1.0, 0.66, 0.2, 0.05, 0.01)
 """Loss rates for which the delay of an alarm is promised."""
+ABOVE_TOLERATED = 1.4
+"""A loss rate is left out unless it is this multiple of `tolerated_loss`. A smaller one raises an alarm only
+after days or never, so its simulation would not end."""
 
 RUNS = 200
 """Simulations of each loss, divided among the `Promise`s of a plan. The error of the mean is within 10 %."""
@@ -84,7 +87,7 @@ class Promise:
     routes: int
     """Number of routes of each shard."""
     flagged: tuple[LossDelays, ...]
-    """One for each of `SHARES` and each `LossExtent`."""
+    """One for each of `SHARES` that is well above the tolerated loss, and each `LossExtent`."""
 
 
 class _ShardType(NamedTuple):
@@ -140,6 +143,8 @@ def _simulate_shard(
         LossExtent.SHARD: routes,
     }
     for share in SHARES:
+        if share < ABOVE_TOLERATED * config.detection.tolerated_loss:
+            continue
         # Two extents may be the same routes, as on a shard with one sender. They then share their result.
         delays_by_size: dict[int, _AlarmDelays] = {}
         for extent, faulty in faulty_routes.items():

@@ -38,6 +38,13 @@ def test_each_loss_rate_has_delays_for_one_route_one_sender_and_all_routes(demo:
         assert one.suspect.mean_s < one.page.mean_s < one.page.nine_of_ten_s
 
 
+@pytest.mark.parametrize(("tolerated", "smallest"), [(0.007, 0.01), (0.009, 0.05), (0.01, 0.05), (0.05, 0.2)])
+def test_a_loss_near_the_tolerated_one_has_no_delay(tolerated: float, smallest: float) -> None:
+    tolerant = replace(demo_config(), detection=Detection(tolerated_loss=tolerated))
+    (promise,) = promises(make_plan(tolerant, Random(1)), Random(0))
+    assert min(delays.share for delays in promise.flagged) == smallest
+
+
 @pytest.mark.parametrize(
     ("share", "reach", "missing", "runs"),
     [
