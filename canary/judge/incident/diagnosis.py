@@ -37,7 +37,7 @@ from canary.judge.incident.present_trials import (
 from canary.judge.incident.scope_choice import scope_of_past, scope_of_present
 from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.symptom_summary import SymptomSummary
-from canary.judge.place.evident import completed
+from canary.judge.place.evident import refine_by_nodes
 from canary.judge.place.scope import ATTRIBUTES_OF, Cells, covers, rule_set
 from canary.judge.place.shown import ShownPlaces
 from canary.judge.record.history import TrialHistory
@@ -163,7 +163,7 @@ class DiagnosedSymptom(Symptom):
     def _or_evident_nodes(self, scope: Scope, cells: Cells) -> Scope:
         """Return `scope`, or the nodes that the failures have in common if it does not locate them."""
         end = "sender" if "sender" in ATTRIBUTES_OF[ASPECTS[self.alarm]] else "receiver"
-        return completed(scope, cells, end)
+        return refine_by_nodes(scope, cells, end)
 
     def _summary_of_past(self, scope: Scope) -> SymptomSummary:
         return replace(

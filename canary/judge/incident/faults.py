@@ -42,9 +42,9 @@ class FaultPlace:
     """The builds that only these nodes of their shards run."""
     shards: frozenset[str] = frozenset()
     ends: frozenset[frozenset[str]] = frozenset()
-    """`nodes`, and the nodes of each end that the rule names. Empty from a record.
+    """The `nodes` with which another fault can share this place. Empty from a record.
 
-    For the messages from a to b, these are {a, b}, {a} and {b}."""
+    These are its own, and those of each end that the rule names: {a, b}, {a} and {b} for messages a -> b."""
     forms: frozenset[frozenset[str]] = frozenset()
     """For each conjunction of the rule, the labels that it tests, such as `sender.node` and `same_node`."""
     # Only a fault from a record has the following fields.
@@ -69,12 +69,13 @@ class FaultPlace:
     @property
     def has_unnamed(self) -> bool:
         """True if a canary stands for one of its nodes, as when a chat names only the node that delivers."""
-        return not self.nodes.isdisjoint(self.canaries)
+        canaries_as_nodes = self.nodes & self.canaries
+        return bool(canaries_as_nodes)
 
     def contains(self, other: "FaultPlace") -> bool:
         """Return True if it has all nodes of `other`. A place that is a region must have its canaries.
 
-        It is False if this place has a shard that `other` lacks.
+        `other` must fail on each shard of this place, because nodes of different shards may share a name.
         """
         if not self.shards <= other.shards:
             return False
@@ -166,17 +167,17 @@ def place_of(rule: Rule, labels: Collection[Labels]) -> FaultPlace:
     named_sides = {label.partition(".")[0] for label, _ in rule.conjunctions[0]} & {"sender", "receiver"}
     covered = [trial_labels for trial_labels in labels if covers(rule, trial_labels)]
     sides = named_sides or ("sender", "receiver")
-    ends_by_side = [{getattr(trial_labels, side) for trial_labels in covered} for side in sides]
-    ends = set[End]().union(*ends_by_side)
-    nodes = frozenset(map(_node, ends))
+    clients_by_side = [{getattr(trial_labels, side) for trial_labels in covered} for side in sides]
+    clients = set[End]().union(*clients_by_side)
+    nodes = frozenset(map(_node, clients))
     shards = {trial_labels.shard for trial_labels in covered}
     node_sets = {nodes}
     if named_sides:
-        node_sets.update(frozenset(map(_node, side_ends)) for side_ends in ends_by_side)
+        node_sets.update(frozenset(map(_node, of_side)) for of_side in clients_by_side)
     return FaultPlace(
         nodes=nodes,
-        canaries=frozenset(end.canary for end in ends),
-        builds=frozenset(end.build for end in ends) - _builds_elsewhere(nodes, shards, labels),
+        canaries=frozenset(client.canary for client in clients),
+        builds=frozenset(client.build for client in clients) - _builds_elsewhere(nodes, shards, labels),
         shards=frozenset(shards),
         ends=frozenset(node_sets),
         forms=frozenset(frozenset(label for label, _ in conjunction) for conjunction in rule.conjunctions),

@@ -1,6 +1,7 @@
 """Makes the record of a heartbeat, which is reported when all its routes have a verdict.
 
-`Closed` can hold any result. `Completed` is its compact form for a heartbeat without a fault or a lookup.
+`Closed` can hold any result. `Completed` is its compact form for a *plain* entry, all of whose arrivals were
+ordinary (`entry.py`). It has no place for the answers of lookups.
 """
 
 from math import inf
@@ -13,13 +14,15 @@ from canary.judge.ledger.entry import LedgerEntry
 
 
 def record_of(entry: LedgerEntry, at: float) -> Closed | Completed:
-    """Return the record to report. Only the first one of a plain, confirmed entry is a `Completed`."""
+    """Return the record to report. A later fact, such as the answer of a lookup, causes a further one."""
     is_remote = entry.sender is not None and entry.sender.is_remote
     acked = entry.acked
-    if entry.arrivals is None or acked is None or entry.closed is not None:
+    plain_table = entry.arrivals  # None unless the entry is plain
+    is_first_record = entry.closed is None
+    if plain_table is None or acked is None or not is_first_record:
         return _full_record(entry, at, is_remote)
     return Completed(
-        entry.arrivals,
+        plain_table,
         entry.sent_at,
         acked.at,
         acked.node,
@@ -34,10 +37,10 @@ def record_of(entry: LedgerEntry, at: float) -> Closed | Completed:
 
 def compact_replacement(entry: LedgerEntry) -> Completed | None:
     """Return the reported record if it contains all that is known, so that it can replace the entry."""
-    if entry.arrivals is None or not isinstance(entry.closed, Completed):
+    if not entry.is_plain or not isinstance(entry.closed, Completed):
         return None
     is_looked_up = entry.lookups.due_at < inf or entry.lookups.answers
-    return None if is_looked_up else entry.closed  # `Completed` has no lookups
+    return None if is_looked_up else entry.closed
 
 
 def _full_record(entry: LedgerEntry, at: float, is_remote: bool) -> Closed:

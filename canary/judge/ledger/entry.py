@@ -104,6 +104,10 @@ class LedgerEntry(Struct, eq=False, gc=False):
     # --- the routes, and the arrivals on them
 
     @property
+    def is_plain(self) -> bool:
+        return self.arrivals is not None
+
+    @property
     def routes(self) -> dict[CanaryName, RouteState]:
         """The state of this heartbeat at each receiver. Reading it unfolds the entry."""
         return self._routes or self.unfold()
@@ -145,8 +149,9 @@ class LedgerEntry(Struct, eq=False, gc=False):
 
     def missing_receivers(self) -> tuple[CanaryName, ...]:
         """Return the receivers at which this heartbeat has not arrived."""
-        is_plain = self.arrivals is not None
-        if is_plain and not self.undecided:  # all have verdicts, which in a plain entry only arrivals get
+        if (
+            self.is_plain and not self.undecided
+        ):  # all have verdicts, which in a plain entry only arrivals get
             return ()
         return tuple(name for name, state in self.routes.items() if state.receipt is None)
 

@@ -3,7 +3,7 @@
 `explain.py` compares hundreds of conditions, so it needs much evidence for each. A spot check and the
 first page have too few tests for that. This module compares only nodes.
 
-Begin with `completed`. A *path* is a pair of a sending and a receiving node. A *place* is a list of
+Begin with `refine_by_nodes`. A *path* is a pair of a sending and a receiving node. A *place* is a list of
 conditions such as `sender.node=a`, and a *scope* has the places of one failure. *Cells* are the failure rates
 by labels, as in `scope.py`. Failures are *evident* at a place if all tests there fail, and all others work.
 With the nodes a, b and c:
@@ -12,6 +12,8 @@ With the nodes a, b and c:
     a->a, a->b, a->c                         sender.node=a
     a->b, a->c                               sender.node=a & same_node=no
     a->b                                     sender.node=a & receiver.node=b
+
+If no place is evident, the node that nearly all failures share is named instead.
 
 A call, such as a send, uses one node, which is then at both ends of its path. The parameter `end` decides
 whether its place is written with `sender.node` or with `receiver.node`.
@@ -41,13 +43,15 @@ _UNSPECIFIC = frozenset({"shard", "same_node", "same_build", "session"})
 all the new sessions."""
 
 
-def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = REPEATS) -> Scope:
-    """Return the evident nodes of `cells` as a scope, if they locate the failures better than `scope` does.
+def refine_by_nodes(scope: Scope, cells: Cells, end: str = "sender", repeats: int = REPEATS) -> Scope:
+    """Check a statistical `scope` against the nodes of the failed tests, and return one of three results.
 
-    Otherwise return `scope`, as always if several shards fail. `repeats` is as for `evident_scope`.
+    *   The nodes that `evident_scope` finds, unless `scope` is complete or fits clearly better.
+    *   The whole shard, if `scope` blames nodes that the tests cannot single out.
+    *   Otherwise `scope`, as always if several shards fail.
     """
-    named = {labels: rate for labels, rate in cells.items() if _nodes_of(labels) != {UNKNOWN}}
-    failed = {labels: rate for labels, rate in named.items() if rate.missed}
+    with_any_node = {labels: rate for labels, rate in cells.items() if _nodes_of(labels) - {UNKNOWN}}
+    failed = {labels: rate for labels, rate in with_any_node.items() if rate.missed}
     shards = {labels.shard for labels in failed}
     if len(shards) != 1:
         return scope
@@ -56,24 +60,24 @@ def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = RE
         return _without_doubtful_nodes(scope, cells, shard)
     if _is_complete(scope, failed):
         return scope
-    evident = evident_scope(_rates_by_path(named, shard), end, repeats)
-    if not nodes_in(evident):
+    by_nodes = evident_scope(_rates_by_path(with_any_node, shard), end, repeats)
+    if not nodes_in(by_nodes):
         return scope
-    evident = rated(_with_shard_and_builds(evident, shard, named, cells), cells)
-    if fit(rated(scope, cells)) > fit(evident) + BETTER:
+    by_nodes = rated(_with_shard_and_builds(by_nodes, shard, with_any_node, cells), cells)
+    if fit(rated(scope, cells)) > fit(by_nodes) + BETTER:
         return scope
-    return evident
+    return by_nodes
 
 
-def _with_shard_and_builds(evident: Scope, shard: str, named: Cells, cells: Cells) -> Scope:
-    """Add the builds to its places, and the shard if another one in `named` has a node of the same name."""
-    nodes_elsewhere = {labels.receiver.node for labels in named if labels.shard != shard}
-    on_shard = (("shard", shard),) if nodes_in(evident) & nodes_elsewhere else ()
+def _with_shard_and_builds(scope: Scope, shard: str, with_any_node: Cells, cells: Cells) -> Scope:
+    """Add the builds to its places, and the shard if another one has a receiving node of the same name."""
+    nodes_elsewhere = {labels.receiver.node for labels in with_any_node if labels.shard != shard}
+    on_shard = (("shard", shard),) if nodes_in(scope) & nodes_elsewhere else ()
     rules = []
-    for rule in evident.rules:
+    for rule in scope.rules:
         place = (*rule.conjunctions[0], *on_shard)
         rules.append(replace(rule, conjunctions=_with_build(place, cells)))
-    return replace(evident, rules=tuple(rules))
+    return replace(scope, rules=tuple(rules))
 
 
 def _nodes_of(labels: Labels) -> set[str]:

@@ -36,7 +36,7 @@ class FailingPaths(Struct, frozen=True):
     is_between_nodes: bool = False
     """True if only messages fail that pass from one node to another."""
     is_of_some_clients: bool = False
-    """True if other canaries work with the same nodes, or if the nodes have no names."""
+    """True if the rule names single canaries, so that other clients of the same nodes may work."""
     region: str = ""
     """That of the clients which get the messages, or make the calls."""
     sender_region: str = ""
@@ -81,6 +81,16 @@ def is_between_nodes(rule: Rule) -> bool:
     return ("same_node", "no") in best or ("same_build", "no") in best
 
 
+def _names_single_clients(rule: Rule, sending_nodes: tuple[str, ...]) -> bool:
+    """Return True if the rule's best explanation is limited to a sending or a receiving canary."""
+    attributes = dict(rule.conjunctions[0])
+    if "sender" in attributes:
+        return True
+    # Some chats name only the sending node. A receiving canary then stands for its node, not for one client.
+    names_only_sending_nodes = bool(sending_nodes) and not rule.receiver_nodes
+    return "receiver" in attributes and not names_only_sending_nodes
+
+
 def rule_paths(rule: Rule, kind: Kind, topology: Topology, function: str) -> FailingPaths | None:
     """Return the names in the best explanation of a rule. None if it has none that a person can act on."""
     best = rule.conjunctions[0]
@@ -91,13 +101,10 @@ def rule_paths(rule: Rule, kind: Kind, topology: Topology, function: str) -> Fai
     is_between_servers = topology.is_federated and set(rule.sender_nodes).isdisjoint(rule.receiver_nodes)
     if is_between_servers:
         senders, receivers = rule.sender_nodes, rule.receiver_nodes
-    # A condition on a single canary means that only some clients fail. But if the sending node is named and
-    # the receivers' nodes are not, a condition on a receiver only stands for its unnamed node.
-    client_keys = ("sender",) if senders and not rule.receiver_nodes else ENDS
     paths = FailingPaths(
         # With names at both ends, these names describe the path instead.
         is_between_nodes=is_between_nodes(rule) and not (senders and receivers),
-        is_of_some_clients=any(key in values for key in client_keys),
+        is_of_some_clients=_names_single_clients(rule, senders),
         same_region=values.get("same_region", ""),
         shard=values.get("shard", ""),
         properties=properties_of(best),

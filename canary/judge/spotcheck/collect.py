@@ -28,7 +28,7 @@ from canary.events import (
 )
 from canary.judge.availability import counts_of_run, total
 from canary.judge.place.channels import FEW_CHANNELS
-from canary.judge.place.evident import completed
+from canary.judge.place.evident import refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import Cells, rated
 from canary.judge.record.rates import rates_of
@@ -156,7 +156,7 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     rates = rates_of((settled.labels, settled.verdict in FAILED) for settled in judged)
     # If the statistics of `explain` find no place, `completed` names the nodes at which all deliveries fail.
     # A check has few heartbeats, so one failure on each path is enough for that.
-    return _broken_channels(rates) or completed(explain(rates, tolerated_loss), rates, repeats=1)
+    return _broken_channels(rates) or refine_by_nodes(explain(rates, tolerated_loss), rates, repeats=1)
 
 
 def _broken_channels(cells: Cells) -> Scope | None:

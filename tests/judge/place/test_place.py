@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from canary.events import UNKNOWN, Aspect, End, Kind, Labels, Live, Rate, Route, Rule, Scope, Shape, Topology
-from canary.judge.place.evident import completed, nodes_in
+from canary.judge.place.evident import nodes_in, refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.place import scope_place
 from canary.judge.place.shown import ShownPlaces
@@ -40,7 +40,7 @@ def scope_of(*conditions: tuple[str, str]) -> Scope:
     ],
 )
 def test_a_node_that_fails_both_ways_is_named_before_the_statistics_have_the_evidence(found, failed):
-    scope = completed(found, deliveries(lambda *path: failed * (path.count("c") == 1)))
+    scope = refine_by_nodes(found, deliveries(lambda *path: failed * (path.count("c") == 1)))
     place = scope_place(scope, Kind.LATE, Topology())
     assert ([one.around for one in place.paths], place.others_work) == ([("c",)], True)
 
@@ -48,44 +48,44 @@ def test_a_node_that_fails_both_ways_is_named_before_the_statistics_have_the_evi
 def test_a_failed_call_without_an_answer_does_not_hide_the_nodes_of_the_others():
     rates = {UNKNOWN: Rate(1, 1), "a": Rate(4, 4), "b": Rate(1, 1), "c": Rate(0, 9)}
     calls = {Labels("eu", end(node), end(node)): rate for node, rate in rates.items()}
-    assert nodes_in(completed(scope_of(), calls, "receiver")) == {"a", "b"}
+    assert nodes_in(refine_by_nodes(scope_of(), calls, "receiver")) == {"a", "b"}
 
 
 def test_a_scope_that_has_all_failures_stays():
     found = scope_of(("sender", "at-c"))
-    assert completed(found, deliveries(lambda sender, _: 2 * (sender == "c"))) is found
+    assert refine_by_nodes(found, deliveries(lambda sender, _: 2 * (sender == "c"))) is found
 
 
 def test_the_build_that_only_the_faulty_node_runs_is_named_too():
-    (rule,) = completed(scope_of(), deliveries(lambda sender, _: 2 * (sender == "d"))).rules
+    (rule,) = refine_by_nodes(scope_of(), deliveries(lambda sender, _: 2 * (sender == "d"))).rules
     assert rule.conjunctions == ((("sender.build", "b2"),), (("sender.node", "d"),))
 
 
 def test_old_sessions_stay_the_place_if_a_new_one_works_on_the_same_node():
     old = {Labels("eu", end(node), end("c"), session="old"): Rate(2, 2) for node in "abcd"}
     found = scope_of(("session", "old"))
-    assert completed(found, deliveries(lambda *_: 0) | old) is found
+    assert refine_by_nodes(found, deliveries(lambda *_: 0) | old) is found
 
 
 def test_single_lost_heartbeats_of_several_senders_name_no_node():
-    assert not completed(scope_of(), deliveries(lambda sender, _: sender in "ab", tests=1)).rules
+    assert not refine_by_nodes(scope_of(), deliveries(lambda sender, _: sender in "ab", tests=1)).rules
 
 
 def test_a_node_with_the_same_name_in_another_shard_is_not_in_the_place():
     cells = deliveries(lambda sender, _: 2 * (sender == "c")) | deliveries(lambda *_: 0, shard="us")
-    assert completed(scope_of(), cells).places == ((("sender.node", "c"), ("shard", "eu")),)
+    assert refine_by_nodes(scope_of(), cells).places == ((("sender.node", "c"), ("shard", "eu")),)
 
 
 def test_the_place_has_each_node_whose_client_is_disconnected():
     cells = {Labels("eu", end(node), end(node)): Rate(2 * (node in "ab"), 2) for node in "abc"}
-    assert nodes_in(completed(scope_of(("receiver.node", "b")), cells, "receiver")) == {"a", "b"}
+    assert nodes_in(refine_by_nodes(scope_of(("receiver.node", "b")), cells, "receiver")) == {"a", "b"}
 
 
 def test_attempts_that_no_node_has_answered_have_no_place():
     nowhere = End("eu", UNKNOWN, UNKNOWN, "at-d")
     cells = {Labels("eu", end(node), end(node)): Rate(0, 20) for node in "abc"}
     cells[Labels("eu", nowhere, nowhere)] = Rate(20, 20)
-    assert not any(completed(explain(cells, 0.001, Aspect.CONNECT), cells, "receiver").places)
+    assert not any(refine_by_nodes(explain(cells, 0.001, Aspect.CONNECT), cells, "receiver").places)
 
 
 @pytest.mark.parametrize(("slow_large", "is_named"), [(0, True), (6, False)])

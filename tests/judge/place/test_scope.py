@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Aspect, End, Labels, Rate, Rule, Scope, Shape
-from canary.judge.place.evident import completed
+from canary.judge.place.evident import refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import add_region, covers, remove_region
 from canary.plan import shape_of
@@ -331,5 +331,5 @@ def test_a_node_that_is_cut_off_is_named_after_three_heartbeats(first_seq: int) 
         shape = shape_of(sender.canary, first_seq + number, MANY[:2])
         if not (is_cut and is_restarting):
             counted[Labels("chat", sender, receiver, shape, "old" if number else "new")] = Rate(is_cut, 1)
-    places = completed(explain(counted, 0.001), counted).places
+    places = refine_by_nodes(explain(counted, 0.001), counted).places
     assert set(places) == {((f"{end}.node", "n3"), ("same_node", "no")) for end in ("sender", "receiver")}
