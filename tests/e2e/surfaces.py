@@ -122,6 +122,7 @@ class Play:
         # A check from the onset to the page, which waits for the results of its heartbeats. Only a limit makes it judge latencies.
         last = self.until_paged[-1]
         onset_at = last.incident.onset_wall - self.offset_s if isinstance(last, IncidentChanged) else -inf
+        onset_at -= 1e-5  # wall times are rounded, which must not cut off the failure that dates the onset
         events = [one for one in self.until_paged if one.at >= onset_at] + [
             one
             for one in self.events
