@@ -55,7 +55,8 @@ async def work_and_cut_off(run: Run) -> None:
 
 
 async def _restart(run: Run, random: Random) -> None:
-    await operations.restart_in_turn(run, random.choice([1.0, 5.0, 20.0]), random.choice([1.0, 10.0]))
+    down_s, pause_s = random.choice([1.0, 5.0, 20.0]), random.choice([1.0, 10.0])
+    await operations.restart_in_turn(run, down_s, pause_s, is_orderly=True)
 
 
 async def _reload(run: Run, random: Random) -> None:
