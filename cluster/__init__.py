@@ -1,5 +1,1 @@
 """A small chat cluster for tests, compatible with Stream Chat, in which faults can be deployed and injected."""
-
-from cluster import moved
-
-moved.install()

@@ -158,9 +158,8 @@ ARROWS = {
         "outputs",
         "rehearsal",
     },
-    "_released": {"cli", "config", "drivers", "errors", "events", "fleet", "journal", "judge", "outputs"},
     "__main__": {"cli"},
-    "__init__": {"_released"},
+    "__init__": set(),
 }
 PURE = {
     "extra_budget",
@@ -285,18 +284,12 @@ def test_a_module_imports_only_the_packages_that_its_own_may_use():
             assert outside - {"msgspec"} <= sys.stdlib_module_names - WORLD, shown(path)
 
 
-def test_only_the_root_imports_what_exists_for_released_versions():
-    assert [name for name, permitted in ARROWS.items() if "_released" in permitted] == ["__init__"]
-    assert imports(ROOT / "canary/__init__.py") == ["canary._released.finder"]
-
-
 def test_permitted_imports_have_no_cycle_and_pure_packages_import_only_pure_ones():
     TopologicalSorter(ARROWS).prepare()
     assert all(ARROWS[name] <= PURE for name in PURE)
 
 
 def test_no_modules_import_each_other_in_a_circle():
-    """The tables of `_released/names.py` do not count: only other programs cause the imports that they name."""
     assert circle(ROOT) == []
 
 

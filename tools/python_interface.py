@@ -1,6 +1,6 @@
 """The Python names that canary offers to programs, and their page in the reference.
 
-A name that is added to INTERFACE must keep working in all later versions.
+Once a name of INTERFACE is released, a change to it needs an upgrade step.
 """
 
 import inspect
@@ -15,7 +15,8 @@ INTERFACE: dict[str, dict[str, str]] = {
         "canary.capabilities": "Capabilities Acceptance Repeat Limits Option InitialChannel Support",
         "canary.drivers": (
             "Driver Session DirectSession HeartbeatSearch QuickLookup FurtherUsers Accepted Receipt Found DriverError AttachError Unreachable "
-            "Unauthorized WrongProtocol SessionEnded SendRefused SenderRefused SendUnanswered LookFailed OwnFault"
+            "Unauthorized WrongProtocol SessionEnded SendRefused SenderRefused SendUnanswered LookFailed "
+            "LookForbidden LookImpossible OwnFault"
         ),
         "canary.drivers.calls": "Calls",
         "canary.drivers.channels": "channel_of by_channel",
@@ -34,6 +35,7 @@ INTERFACE: dict[str, dict[str, str]] = {
         "canary.drivers.text": "clean_text clean_name error_text",
         "canary.drivers.tokens": "sign_token IssuedTokens",
         "canary.drivers.websocket": "open_websocket Silence logging_in",
+        "canary.events": "Heartbeat Oracle",
         "canary.wire": "encode recognise Recognised read_origin heartbeat_id",
     },
     "Write a test": {
@@ -41,7 +43,8 @@ INTERFACE: dict[str, dict[str, str]] = {
         "canary.drivers.plugins": "Drivers",
         "canary.plan": "make_plan Plan",
         "canary.agent": "Agent run_agent",
-        "canary.testing.memory": "MemoryNetwork MemoryNode Build Delivery",
+        "canary.events": "IncidentChanged Kind",
+        "canary.testing.memory": "MemoryNetwork MemoryNode Build GOOD LOCAL_FANOUT Delivery",
         "cluster.builds": "Build WithholdingBuild",
     },
 }
@@ -52,11 +55,9 @@ PAGE = """\
 
 <!-- {made} from the docstrings -->
 
-Your code can rely on the Python classes and functions on this page: later versions of canary keep them, with
-their public methods, fields and arguments. The same holds for the records of `canary.events`,
-and for all public names of version 0.1.0.
+Your code can rely on the Python names on this page, with their public methods, fields and arguments.
+If a release changes one, the changelog has an upgrade step.
 **Any other name can change in any version**, even if it has no underscore.
-If one of the stable names moves to another module, the old import still works, with a `DeprecationWarning`.
 
 `python -m pydoc MODULE` shows the full documentation of each name.
 
@@ -79,5 +80,8 @@ def names(section: str | None = None) -> Iterator[tuple[str, str]]:
 
 
 def summary(module: str, name: str) -> str:
-    """Return the first paragraph of a name's docstring."""
-    return (inspect.getdoc(getattr(import_module(module), name)) or "").partition("\n\n")[0]
+    """Return the first paragraph of a name's docstring, or the type of a constant."""
+    value = getattr(import_module(module), name)
+    if not callable(value):
+        return f"A constant of the type `{type(value).__name__}`."
+    return (inspect.getdoc(value) or "").partition("\n\n")[0]

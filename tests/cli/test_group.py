@@ -65,13 +65,12 @@ for command in sys.argv[1:]:
     ids=["completion", "help, incidents", "config, check"],
 )
 def test_a_command_imports_only_what_it_needs(environ, unneeded):
-    command = [sys.executable, "-W", "default::DeprecationWarning", "-c", PRINTS_MODULES, *unneeded]
+    command = [sys.executable, "-c", PRINTS_MODULES, *unneeded]
     done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=os.environ | environ)
     loaded = [set(line.split()) for line in done.stderr.splitlines() if line.startswith("modules:")]
     for modules, (words, forbidden) in zip(loaded, unneeded.items(), strict=True):
         assert not modules & forbidden, words
     assert not environ or "click.shell_completion" in loaded[0]
-    assert "DeprecationWarning: canary" not in done.stderr, "it imports a module or a name by its old path"
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS.keys() - {"completion"}))

@@ -38,7 +38,7 @@ def test_the_example_uses_only_offered_names():
             assert not node.attr.startswith("_")
             if getattr(node.value, "id", None) in modules:
                 used.add((modules[node.value.id], node.attr))
-    assert used - set(names("Write a driver")) == {("canary.events", "Oracle")}
+    assert used <= set(names("Write a driver"))
 
 
 @pytest.mark.slow

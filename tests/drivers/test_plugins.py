@@ -7,7 +7,6 @@ import pytest
 from click.shell_completion import BashComplete
 from click.testing import CliRunner
 
-from canary._released import cli as released
 from canary.cli import cli
 from canary.cli.chat import Chat, ask
 from canary.config import ConfigError, parse
@@ -155,9 +154,3 @@ def test_an_address_with_a_drivers_own_scheme_uses_the_proxy_and_is_no_warning(i
     *_, network = Drivers().open(shard, "drill", 1.0, Sockets())
     assert network.proxy_to("coo://a").port == 3128
     assert caplog.messages == []
-
-
-def test_the_tables_of_earlier_versions_follow_from_the_capabilities():
-    assert released.CHANNELS["stream"][0] == "messaging:canary"
-    assert released.PERIODS_S.items() >= {"matrix": 5, "xmpp": 5}.items()
-    assert released.SESSIONS == {"matrix": "canary-sessions"}

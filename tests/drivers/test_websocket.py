@@ -13,8 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
 
-from canary._released.drivers import LiveSocket
-from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
+from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import is_violation, open_websocket
@@ -311,35 +310,3 @@ async def test_an_unexpected_error_is_shown_without_its_text(odd, canary):
     odd.tls = tls
     with pytest.raises(AttachError, match=r"opened no websocket: LookupError in the websocket library$"):
         await open_and_close(opened(odd, "https://chat"))
-
-
-class Quiet:
-    """A connection on which no message arrives. The first `pongs` pings are answered."""
-
-    def __init__(self, pongs: int) -> None:
-        self.alive_at = trio.current_time()
-        self.pongs = pongs
-        self.pings = []
-
-    async def receive(self):
-        await trio.sleep_forever()
-
-    async def ping(self):
-        self.pings.append(trio.current_time())
-        if len(self.pings) <= self.pongs:
-            self.alive_at = trio.current_time()
-
-
-@pytest.mark.parametrize("pongs", [0, 1, 5])
-async def test_a_connection_ends_when_two_pings_in_a_row_are_not_answered(pongs, autojump_clock):
-    began_at, checks = trio.current_time(), []
-
-    async def check():
-        checks.append(trio.current_time())
-
-    quiet = Quiet(pongs)
-    with pytest.raises(SessionEnded, match="no pong") as ended:
-        await LiveSocket(quiet, check).message()
-    assert ended.value.violation
-    assert [at - began_at for at in quiet.pings] == [2.0 * number for number in range(1, pongs + 3)]
-    assert checks == quiet.pings

@@ -267,15 +267,21 @@ def test_the_spans_of_two_agents_are_one_trace_without_warnings(verdict, jaeger,
         assert set(rows(trace)[2:]) == {seen_here[2], *seen_there}
 
 
-RELEASED = [
-    line.removeprefix("attribute ")
-    for line in (ROOT / "tests/released/5c23049.txt").read_text().splitlines()
-    if line.startswith("attribute ") and line != "attribute service.name"
-]
+HEARTBEAT_ATTRIBUTES = """
+canary.answer canary.asker canary.build canary.channel canary.failed canary.flags canary.fleet canary.found
+canary.heartbeat canary.kind canary.latency_s canary.live canary.node canary.oracle canary.reach
+canary.reason canary.region canary.replayed canary.route.receiver canary.route.receiver.build
+canary.route.receiver.node canary.route.receiver.region canary.route.same_node canary.route.same_region
+canary.route.sender canary.route.sender.build canary.route.sender.node canary.route.sender.region
+canary.send_lag_s canary.sequence canary.session canary.shard canary.size canary.stamp canary.stored
+canary.text canary.upgrades canary.verdict error.type messaging.client.id messaging.destination.name
+messaging.message.id messaging.operation.name messaging.operation.type messaging.system service.instance.id
+service.namespace service.version
+"""
 
 
-def test_a_search_finds_every_attribute_of_the_released_version(jaeger, tmp_path):
-    """Attributes that moved to the resource are found as before."""
+def test_a_search_finds_every_attribute_of_a_heartbeat(jaeger, tmp_path):
+    """Also those of the resource."""
     path, offset_s = tmp_path / "journal.sqlite", time.time() - 200
     record = complete_record()
     late = settled(heartbeat(), FAR_AWAY, Verdict.LATE, 8.0, upgrades=Verdict.UNDELIVERED)
@@ -285,7 +291,7 @@ def test_a_search_finds_every_attribute_of_the_released_version(jaeger, tmp_path
         journal.append([record])
     export(path, jaeger)
     trace = whole_trace(jaeger, [record])
-    missing = set(RELEASED)
+    missing = set(HEARTBEAT_ATTRIBUTES.split())
     for span in trace["spans"]:
         process = trace["processes"][span["processID"]]
         for tag in [*process["tags"], *span["tags"]]:

@@ -10,7 +10,6 @@ import trio
 
 from canary.events import (
     OVERLOADED,
-    Acked,
     Alarm,
     Alive,
     Attached,
@@ -67,15 +66,6 @@ async def test_a_full_queue_discards_receipts_and_has_room_for_other_facts(autoj
     assert len(facts) == RECEIPTS_MAX + 1
     assert len(facts.take()) == JUDGED_TOGETHER
     assert facts.take()[0] == receipt(JUDGED_TOGETHER)
-
-
-async def test_an_answer_pushes_no_other_fact_out_of_a_full_queue():
-    facts = FactQueue()
-    for number in range(FACTS_MAX):
-        await facts.put(Alive(CanaryName("c"), float(number)))
-    with pytest.deprecated_call():
-        facts.put_answer(Acked(HeartbeatId("e.c.1"), 1.0, "n", "b"))
-    assert (len(facts), facts.take()[0].at) == (FACTS_MAX + 1, 0.0)
 
 
 async def test_frequent_facts_are_taken_together():

@@ -170,7 +170,6 @@ def test_only_judge_metrics_live_state_and_journal_import_batches():
         "fleet/dispatch.py",
         "fleet/extra/traffic.py",
         "fleet/coverage.py",
-        "_released/",
     )
     package = ROOT / "canary"
     users = [

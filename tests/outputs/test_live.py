@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from canary._released.outputs import tier_of
 from canary.events import (
     Acked,
     Aspect,
@@ -47,6 +46,10 @@ from tests.outputs.records import (
 )
 
 CELL = MatrixPlace("us-east", "us-east-1", "us-east", "us-east-2")
+
+
+def tier_of(state, shard):
+    return Tier.PAGE if state.text_incidents(shard) else state.tiers.get(shard, Tier.OK)
 
 
 def state_of(*events):

@@ -6,36 +6,29 @@
     key shards.NAME.url                          a key of regions.toml
     metric canary_heartbeats_total               a metric, as Prometheus has it
     attribute canary.verdict                     a span attribute
-    module canary.judge.ledger                   a path that can be imported
 
-The Python names are those of `docs/reference/python.md` and the events. The lists of the released versions are beside this file, and
-`test_released.py` checks all of them. Those of 5c23049 and 39569a5 have every name without an underscore.
+The Python names are those of `docs/reference/python.md`. `interface.txt` is the list of the last release.
 """
 
 import inspect
 from collections.abc import Iterator
 from enum import EnumType
 from importlib import import_module
-from pkgutil import walk_packages
 from typing import Any, NewType
 
 import click
 
 import cluster.__main__
 from canary.cli import cli
-from canary.events import EVENT_NAMES
 from tools import python_interface
 
 
 def offered() -> Iterator[str]:
-    events = [("canary.events", record.__name__) for record in EVENT_NAMES]
-    for module, name in [*python_interface.names(), *events]:
+    for module, name in python_interface.names():
         yield from _thing(module, name)
     yield from _commands("canary", cli)
     yield from _commands("cluster", cluster.__main__.main)
     yield from _names()
-    yield from _modules("canary")
-    yield from _modules("cluster")
 
 
 def parameters(thing: Any) -> dict[str, inspect.Parameter]:
@@ -64,11 +57,6 @@ def _commands(path: str, command: click.Command) -> Iterator[str]:
     )
     for name, below in sorted(getattr(command, "commands", {}).items()):
         yield from _commands(f"{path} {name}", below)
-
-
-def _modules(package: str) -> Iterator[str]:
-    below = (module.name for module in walk_packages(import_module(package).__path__, f"{package}."))
-    return (f"module {name}" for name in (package, *below) if "._" not in name)
 
 
 def _names() -> Iterator[str]:

@@ -236,7 +236,7 @@ async def test_a_server_that_sends_no_pings_keeps_its_sessions(driver, server, c
         (3001, SendUnanswered),
     ],
 )
-async def test_a_sent_or_posted_heartbeat_is_refused_only_by_a_certain_rejection(
+async def test_a_heartbeat_is_refused_only_by_a_certain_rejection(
     driver, server, canary, beat, shard, autojump_clock, answer, kind
 ):
     heartbeat = structs.replace(beat(canary), shape=Shape(shard.channels[1]))
@@ -258,23 +258,15 @@ async def test_a_sent_or_posted_heartbeat_is_refused_only_by_a_certain_rejection
         nursery.start_soon(read, session)
         nursery.start_soon(send)
         await trio.sleep(0.1)
-        with pytest.deprecated_call():
-            assert not driver.post_heartbeat(canary, heartbeat, results.append)
-            session.post_message(message["channel"], message["data"], results.append)
-        await trio.sleep(0.1)
         if isinstance(answer, int):
             await server.close(answer)
         await trio.sleep(SEND_S)
         nursery.cancel_scope.cancel()
-    assert server.asked("publish") == [message, message]
-    assert len(results) == 2
-    sent, posted = results
-    assert type(sent) is type(posted) is kind
+    assert server.asked("publish") == [message]
+    [sent] = results
+    assert type(sent) is kind
     if kind is Accepted:
-        assert (sent.node, sent.build) == (posted.node, posted.build)
-        assert heartbeat.due_at <= sent.at < posted.at <= trio.current_time() - SEND_S
-    else:
-        assert str(sent) == str(posted)
+        assert heartbeat.due_at <= sent.at <= trio.current_time() - SEND_S
 
 
 async def test_every_waiting_task_gets_the_end_of_the_session(driver, server, canary, beat):

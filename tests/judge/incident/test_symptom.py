@@ -1,4 +1,4 @@
-"""The parts of a symptom: its recovery, its error texts, and the results of lookups.
+"""The parts of a symptom: its recovery and the results of lookups.
 
 Symptoms as a whole are tested in tests/judge/incident/test_incident.py.
 """
@@ -9,7 +9,6 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from canary._released.judge import REASONS_MAX, ErrorTexts
 from canary.config import Detection
 from canary.events import (
     Alarm,
@@ -102,37 +101,6 @@ def test_without_strict_only_several_failed_trials_reset_the_quiet_time():
         one.restart_quiet_time(212.0)
     clean(one, 213.0 + HOLD_S)
     assert one.quiet_s_if_over(213.0, HOLD_S) is None
-
-
-# --- error texts -----------------------------------------------------------------------------------------------------
-
-
-def test_texts_that_differ_only_in_numbers_are_counted_together():
-    reasons = ErrorTexts()
-    for text in ("503 from 10.0.0.1", "503 from 10.0.0.2", "503 from 10.0.0.2", "reset", "reset", ""):
-        reasons.count(text, +1)
-    assert reasons.most() == "503 from 10.0.0.2"
-    for text in ("503 from 10.0.0.1", "503 from 10.0.0.2"):
-        reasons.count(text, -1)
-    assert reasons.most() == "reset"
-
-
-def test_without_texts_the_most_frequent_one_is_empty():
-    reasons = ErrorTexts()
-    assert reasons.most() == ""
-    reasons.count("reset", +1)
-    reasons.count("reset", -1)
-    assert reasons.most() == ""
-
-
-def test_ever_new_error_texts_do_not_fill_the_memory():
-    reasons, names = ErrorTexts(), map(chr, range(0x4E00, 0x9000))
-    for name in names:
-        reasons.count(f"no such thing: {name}", +1)
-    for number in range(10 * REASONS_MAX):
-        reasons.count(f"no such number: {number}", +1)
-    assert len(reasons._texts) == REASONS_MAX
-    assert all(len(texts) <= REASONS_MAX for texts in reasons._texts.values())
 
 
 # --- lookups ---------------------------------------------------------------------------------------------------------

@@ -234,13 +234,6 @@ def test_another_leading_row_is_news_only_if_it_has_grown(refused, news):
     assert news_between(claim_of(both(35, 30)), claim_of(both(20, refused))).keys() == news
 
 
-def test_the_comparisons_of_released_versions_still_work():
-    records = FAILING, GROWN, ESCALATED, replace(RECOVERING, escalations=1)
-    with pytest.deprecated_call():
-        found = [(one.is_worse_than(FAILING), one.pages_again_after(FAILING)) for one in records]
-    assert found == [(False, False), (True, False), (True, True), (False, True)]
-
-
 def test_the_manual_has_the_present_tables():
     text = message_tables.PAGE.read_text()
     assert text == message_tables.page(), "renew it with: make reference"

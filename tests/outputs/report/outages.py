@@ -3,13 +3,13 @@
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
 from msgspec.structs import replace
 
-from canary._released.outputs import count
 from canary.events import (
     Attached,
     CanaryName,
@@ -18,8 +18,11 @@ from canary.events import (
     Detached,
     Event,
     Tier,
+    Verdict,
 )
 from canary.journal import Follower, follow, open_journal
+from canary.journal.sums.counting import OpenSums
+from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.report.builder import ReportBuilder
 from canary.outputs.report.reading import incident_report
 from canary.outputs.report.report import Report
@@ -108,6 +111,16 @@ def at(seconds: float) -> float:
     return pytest.approx(WALL_OFFSET_S + seconds, abs=0.01)
 
 
+def count(builder: ReportBuilder, record: Closed, counted: TimeSpan) -> None:
+    """Add the verdicts of one heartbeat, as the journal would sum them."""
+    due_wall, sums = record.heartbeat.due_wall, OpenSums(inf)
+    sums.count(record)
+    for slot_sum in sums.take():
+        if any(Verdict(name) not in UNJUDGED for name in slot_sum.verdicts):
+            slot_sum.watched.append((due_wall, due_wall))
+        builder.add(slot_sum, counted.holds(due_wall))
+
+
 def built(
     *records: Event,
     shown: float = 100.0,
@@ -116,12 +129,11 @@ def built(
 ) -> Report:
     """Report on `shown` seconds, of which those in `counted` are counted."""
     begin = WALL_OFFSET_S
-    builder = ReportBuilder(
-        TimeSpan(begin, begin + shown), TimeSpan(begin + counted[0], begin + counted[1]), None, regions
-    )
+    span = TimeSpan(begin + counted[0], begin + counted[1])
+    builder = ReportBuilder(TimeSpan(begin, begin + shown), span, None, regions)
     for record in records:
         if isinstance(record, Closed):
-            count(builder, record)
+            count(builder, record, span)
         else:
             builder.observe(replace(record, at=record.at + begin))
     return builder.report("demo", [], [], {})

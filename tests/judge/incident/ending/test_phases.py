@@ -56,10 +56,8 @@ def test_several_records_have_the_earliest_of_their_phases():
         assert in_joint_phase(later, [earlier, later]) == in_joint_phase(later, [later, earlier]) == earlier
 
 
-def test_for_released_programs_a_paused_incident_is_failing():
+def test_each_phase_follows_from_the_record():
     assert [phase_of(one) for one in IN_ORDER] == list(Phase)
-    with pytest.deprecated_call():
-        assert [one.phase.value for one in IN_ORDER] == ["failing", "failing", "recovering", "resolved"]
 
 
 def writers_in(path: Path) -> Iterator[str]:
