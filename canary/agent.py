@@ -63,8 +63,9 @@ from canary.schedule import USUAL_GAP_S, ScheduledRun
 from canary.supervision import isolated, supervising
 
 View = Callable[[AsyncIterable[Event]], Awaitable[None]]
-"""An async function that reads every event of a run, in order. Its argument ends when the run ends. A `SelectiveView` gets only the
-events that it needs."""
+"""An async function that reads every event of a run, in order. Its argument ends when the run ends. A
+`SelectiveView` gets only the events that it needs.
+"""
 
 
 def wall_offset_s() -> float:
@@ -87,15 +88,21 @@ class Agent:
     journal: Path | None = None
     """The file for all results. It is created if it does not exist.
 
-    Traces and alerts are made from this file. None: no result is kept after the run, and neither traces nor alerts are sent."""
+    Traces and alerts are made from this file. None: no result is kept after the run, and neither traces nor
+    alerts are sent.
+    """
     traces: bool = True
     """False: send neither traces nor metrics to the collectors of the configuration."""
     listen: str = ""
-    """The address on which the agent serves the live page, /metrics, /healthz and /readyz, as in `[metrics] listen`. Empty: it
-    serves nothing."""
+    """The address on which the agent serves the live page, /metrics, /healthz and /readyz, as in
+    `[metrics] listen`. Empty: it serves nothing.
+    """
     views: Sequence[View] = ()
     outputs: Sequence[Output] = ()
-    """Functions that get every event at once. They must not block. An `EventHandlers` gets only the events that it needs."""
+    """Functions that get every event at once.
+
+    They must not block. An `EventHandlers` gets only the events that it needs.
+    """
     beats: int | None = None
     """The number of heartbeats that each sender sends before the run ends. None: send until `stop` is set."""
     stop: trio.Event = field(default_factory=trio.Event)
@@ -103,14 +110,21 @@ class Agent:
     patient: bool = False
     """True: if a shard that worked before rejects the credentials at the start, keep trying.
 
-    A shard that never worked, by the journal, still raises the error: it is probably a mistake in the configuration."""
+    A shard that never worked, by the journal, still raises the error: it is probably a mistake in the
+    configuration.
+    """
     network: Network = field(default_factory=Sockets)
     reload_problem: Callable[[], str] = str
-    """Returns why the last reload of the configuration failed, or an empty text. Metrics and the status show it."""
-    clock_corrected: Callable[[float], None] | None = None
-    """Called each second after the machine's clock has been corrected, with the seconds by which it was set forward.
+    """Returns why the last reload of the configuration failed, or an empty text.
 
-    An agent keeps its `wall_offset_s`, so only a new one has the right time."""
+    Metrics and the status show it.
+    """
+    clock_corrected: Callable[[float], None] | None = None
+    """Called each second after the machine's clock has been corrected, with the seconds by which it was set
+    forward.
+
+    An agent keeps its `wall_offset_s`, so only a new one has the right time.
+    """
     correction: ClockCorrection = field(default_factory=ClockCorrection)
     """What to correct in the times of the open incidents and own faults that this agent takes over."""
     say_export: Callable[[str], None] | None = None
@@ -286,7 +300,8 @@ def _sources(agent: Agent, takeover: Takeover) -> list[Callable[..., Awaitable[N
 
 @asynccontextmanager
 async def _trace_view(agent: Agent) -> AsyncIterator[Callable[[], str]]:
-    # Yields a function that returns the URL template for links to traces, or an empty string while the collector accepts none.
+    # Yields a function that returns the URL template for links to traces, or an empty string while the
+    # collector accepts none.
     traces = agent.plan.config.traces
     if not agent.traces or traces.endpoint is None or agent.journal is None:
         yield str
@@ -305,7 +320,8 @@ async def _fleet_link(agent: Agent, carried: Sequence[Incident]) -> AsyncIterato
     if agent.journal is None or not (config.alerts.destinations or agent.listen):
         yield FleetLink()
         return
-    # Trusts what `canary status` trusts. The authorities are read now, because that takes too long while the agent measures.
+    # Trusts what `canary status` trusts. The authorities are read now, because that takes too long while the
+    # agent measures.
     tls = tls_for_peers(config.agent.peers, config.metrics.web_config_file)
     answers = PeerAnswers(config.fleet, config.agent.peers, tls=tls, wall_offset_s=agent.wall_offset_s)
     link = FleetLink(answers, carried, agent.say)

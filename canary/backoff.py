@@ -15,8 +15,8 @@ _RATE_LIMIT = re.compile(
 def backoff_s(failures: int, first_s: float, max_s: float, random: Random) -> float:
     """Return how many seconds to wait after `failures` failed attempts in a row (1 or more).
 
-    The wait doubles with each failure, from `first_s` up to `max_s`. It is then shortened by up to half at random, so that
-    agents that failed together do not retry together.
+    The wait doubles with each failure, from `first_s` up to `max_s`. It is then shortened by up to half at
+    random, so that agents that failed together do not retry together.
     """
     doublings = min(failures - 1, 100)  # a float overflows at 1024, which an outage of some hours reaches
     return min(max_s, first_s * 2.0**doublings) * random.uniform(0.5, 1.0)

@@ -1,8 +1,8 @@
 """What a chat protocol can prove, as data. Each driver defines one `Capabilities`.
 
-Configuration, plan, verdicts and reference documentation follow from it. A canary must not claim what the protocol
-cannot prove. So a chat without a replay gets verdicts that leave the replay open, and the plan stays within the load
-that the chat promises to serve.
+Configuration, plan, verdicts and reference documentation follow from it. A canary must not claim what the
+protocol cannot prove. So a chat without a replay gets verdicts that leave the replay open, and the plan stays
+within the load that the chat promises to serve.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -27,7 +27,10 @@ class Acceptance(Enum):
 
 
 class Repeat(Enum):
-    """How a chat treats a second message with the same id. A canary never sends one, but a network may repeat a request."""
+    """How a chat treats a second message with the same id.
+
+    A canary never sends one, but a network may repeat a request.
+    """
 
     REFUSED = "refused"
     """It answers with an error: the message exists."""
@@ -51,7 +54,10 @@ class Limits:
     source: str
     """Where these numbers come from, for the reference documentation."""
     sends_per_application_per_min: float = inf
-    """Messages that all users of one application may send in a minute, real users too. A provider may raise it, so canary only warns."""
+    """Messages that all users of one application may send in a minute, real users too.
+
+    A provider may raise it, so canary only warns.
+    """
     calls_per_month: float = inf
     """The calls that the provider's smallest plan includes."""
     channels_per_call: int = 1
@@ -63,15 +69,24 @@ class Support:
     """What it takes to probe one function of a chat."""
 
     needs: str = ""
-    """What the operator must switch on or prepare, as a clause for people. Empty if it works on a server as installed."""
+    """What the operator must switch on or prepare, as a clause for people.
+
+    Empty if it works on a server as installed.
+    """
     period_min_s: float = 0.0
     """The shortest period that keeps within the limits of a server as installed."""
     needs_listener: bool = False
     """Whether the chat reports the result to the agent's listener, `[probes] listen`."""
     is_described: bool = False
-    """Whether the shard's configuration describes the function. It is then probed without being listed in `functions`."""
+    """Whether the shard's configuration describes the function.
+
+    It is then probed without being listed in `functions`.
+    """
     needs_key: str = ""
-    """The name of one of the driver's `options` or `secrets` that the shard must give. Without it the driver raises FunctionOff."""
+    """The name of one of the driver's `options` or `secrets` that the shard must give.
+
+    Without it the driver raises FunctionOff.
+    """
     caveat: str = ""
     """What a probe that succeeds has not tested on this chat, as a clause for people."""
     keeps_quiet: bool = False
@@ -85,7 +100,8 @@ class Support:
 class Option:
     """A configuration key that exists for one chat driver only, such as `api_key`.
 
-    The key belongs in the table `[shards.NAME]` of `regions.toml`. The driver finds its value in `Shard.options[name]`.
+    The key belongs in the table `[shards.NAME]` of `regions.toml`. The driver finds its value in
+    `Shard.options[name]`.
     """
 
     name: str
@@ -94,7 +110,10 @@ class Option:
     default: str | None = None
     """The value if the key is missing. None makes the key mandatory, and `canary init` asks for it."""
     initial: str = ""
-    """The value that `canary init` writes unless the operator gives one. Empty: it writes the key as a comment."""
+    """The value that `canary init` writes unless the operator gives one.
+
+    Empty: it writes the key as a comment.
+    """
     is_host: bool = False
     """Whether `canary init` suggests the host of the chat's URL when it asks for the value."""
     choices: tuple[str, ...] = ()
@@ -146,7 +165,10 @@ class Guide:
     """
 
     recognise: Callable[[str, Any], Awaitable[Mapping[str, str]]]
-    """Gets a URL and a `Network`, and returns the keys that follow from the server's greeting. Empty if it knows none."""
+    """Gets a URL and a `Network`, and returns the keys that follow from the server's greeting.
+
+    Empty if it knows none.
+    """
     describe: Callable[[Mapping[str, str], Ask], Draft]
     """Gets the keys that are known, and asks for the others."""
     if_repeated: str = ""
@@ -156,7 +178,9 @@ class Guide:
     complete: Callable[[Draft, Any, Any, Callable[[str], None]], Awaitable[Draft]] | None = None
     """Tries the chat, and returns the draft with what the operator cannot know. Raises DriverError.
 
-    It gets the draft, a function that returns the `Shard` and the canaries of a draft, a `Network`, and a function that prints a finding."""
+    It gets the draft, a function that returns the `Shard` and the canaries of a draft, a `Network`, and a
+    function that prints a finding.
+    """
     try_further: Callable[[Any, Any, Any, float], Awaitable[Sequence[DraftKey]]] | None = None
     """Tries the keys with which a healthy description would test more. One that fails is not `is_used`.
 
@@ -185,78 +209,126 @@ class Capabilities:
     options: tuple[Option, ...] = ()
     """The configuration keys that only this driver uses."""
     schemes: tuple[str, ...] = ("https", "http")
-    """How an address of the chat may start, the recommended one first. `https` and `http` also stand for websockets.
+    """How an address of the chat may start, the recommended one first.
 
-    An address with another scheme selects this driver on the command line, unless `--driver` is given."""
+    `https` and `http` also stand for websockets. An address with another scheme selects this driver on the
+    command line, unless `--driver` is given.
+    """
     billed: str = ""
     """What providers of this chat charge for, for people. Empty if no provider is known."""
     user_claim: str = ""
-    """The claim of a user's JSON Web Token that names the user. Empty if the chat does not use such tokens, so that a shard
-    cannot have a `token_command`, unless `opaque_tokens` is set."""
+    """The claim of a user's JSON Web Token that names the user. Empty if the chat does not use such tokens,
+    so that a shard cannot have a `token_command`, unless `opaque_tokens` is set.
+    """
     opaque_tokens: bool = False
-    """Whether users have access tokens that only the chat can read, so that a `token_command` may issue them."""
+    """Whether users have access tokens that only the chat can read, so that a `token_command` may issue
+    them.
+    """
     only_creator_adds: bool = False
-    """Whether only the user who created a channel can add members, if the shard has a `token_command`. `Driver.prepare` then gets
-    this user first, also if it is a canary of another agent."""
+    """Whether only the user who created a channel can add members, if the shard has a `token_command`.
+    `Driver.prepare` then gets this user first, also if it is a canary of another agent.
+    """
     headers: tuple[str, ...] = ()
-    """The HTTP headers that the driver sets itself, in lower case. The configuration of a shard cannot set them."""
+    """The HTTP headers that the driver sets itself, in lower case.
+
+    The configuration of a shard cannot set them.
+    """
     message_id_chars_max: int | None = None
-    """The maximum length of a message's id. The id contains the names of region and node. None if the protocol has no limit."""
+    """The maximum length of a message's id.
+
+    The id contains the names of region and node. None if the protocol has no limit.
+    """
     ports: Mapping[str, int] = field(default_factory=dict, hash=False)
     """Scheme -> the port of an address that names none, for the `schemes` other than `https` and `http`."""
     tls_schemes: tuple[str, ...] = ()
-    """The `schemes` other than `https` whose connections always have TLS. With any other, the agent warns of eavesdroppers."""
+    """The `schemes` other than `https` whose connections always have TLS.
+
+    With any other, the agent warns of eavesdroppers.
+    """
     initial_channel: InitialChannel | None = None
     """None if the default channel needs no preparation."""
     initial_period_s: int = 1
-    """The shortest period that `canary init` writes. Set it if servers as installed allow less than `limits`."""
+    """The shortest period that `canary init` writes.
+
+    Set it if servers as installed allow less than `limits`.
+    """
     needs_secret: bool = True
     """Whether a shard must name a secret or a `token_command`."""
     has_outsiders: bool = True
     """Whether a canary can connect without being a member of the channels, so that leaks can be noticed."""
     has_acknowledgement: bool = True
-    """Whether the chat answers a message. If not, `Driver.send` takes the delivery to the sender as the answer."""
+    """Whether the chat answers a message.
+
+    If not, `Driver.send` takes the delivery to the sender as the answer.
+    """
     compares_text: bool = True
     """Whether `Receipt.intact` covers the text. False for a chat that changes texts by design."""
     not_judged: tuple[str, ...] = ()
     """What canary cannot judge on this shard and why, each as a clause for people."""
     of_shard: Callable[[Any], "Capabilities"] | None = None
-    """For a driver whose capabilities depend on the shard. It gets the shard's `canary.config.table.Table`, reads its own keys
-    and tables from it, and returns the capabilities of this shard, which become `Shard.driver`."""
+    """For a driver whose capabilities depend on the shard. It gets the shard's `canary.config.table.Table`,
+    reads its own keys and tables from it, and returns the capabilities of this shard, which become
+    `Shard.driver`.
+    """
     description: Any = field(default=None, hash=False)
     """What `of_shard` has read, for the driver."""
     guide: Guide | None = None
     """None if `options` are all that a shard needs."""
     functions: Mapping[str, Support] = field(default_factory=dict, hash=False)
-    """The functions that the driver can probe, by their names in `canary.functions`. It then implements `ProbeDriver`."""
+    """The functions that the driver can probe, by their names in `canary.functions`.
+
+    It then implements `ProbeDriver`.
+    """
     gaps: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """Why it cannot probe another function, as a clause for people. A function in neither table is not implemented."""
+    """Why it cannot probe another function, as a clause for people.
+
+    A function in neither table is not implemented.
+    """
     secrets: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """NAME -> one sentence for the reference, for each further secret that a shard may give as `NAME_env` or `NAME_file`.
-    Its value must fit into an HTTP header."""
+    """NAME -> one sentence for the reference, for each further secret that a shard may give as `NAME_env` or
+    `NAME_file`. Its value must fit into an HTTP header.
+    """
     removes_heartbeats: bool = False
     """Whether the driver implements `HeartbeatRemoval`."""
     deletes_probes: bool = True
-    """Whether the clean-up deletes each message of a probe. False if the chat cannot, or if its own retention removes them."""
+    """Whether the clean-up deletes each message of a probe.
+
+    False if the chat cannot, or if its own retention removes them.
+    """
     initial_channels: int = 2
-    """The `channels` that `canary init` writes: 24, or as many as a server as installed lets the canaries create and join at once."""
+    """The `channels` that `canary init` writes: 24, or as many as a server as installed lets the canaries
+    create and join at once.
+    """
     users_gap: str = "the driver does not implement it"
-    """Why a shard cannot have `users`, as a clause for people. Empty if it can: the driver then implements `FurtherUsers`."""
+    """Why a shard cannot have `users`, as a clause for people.
+
+    Empty if it can: the driver then implements `FurtherUsers`.
+    """
     initial_users: int = 0
-    """The `users` that `canary init` writes: 24, or 0 for none if a server as installed limits new accounts or logins."""
+    """The `users` that `canary init` writes: 24, or 0 for none if a server as installed limits new accounts
+    or logins.
+    """
     application_option: str = ""
-    """The one of `options` that names the application. Shards with the same value share `Limits.sends_per_application_per_min`."""
+    """The one of `options` that names the application.
+
+    Shards with the same value share `Limits.sends_per_application_per_min`.
+    """
     actions: frozenset[type] = frozenset()
-    """The subclasses of `canary.drivers.probes.Action` that `ProbeDriver.perform` implements. If there are any, `canary driver-check`
-    compares them and `notices` with what `functions` need."""
+    """The subclasses of `canary.drivers.probes.Action` that `ProbeDriver.perform` implements. If there are
+    any, `canary driver-check` compares them and `notices` with what `functions` need.
+    """
     notices: frozenset[Enum] = frozenset()
     """The members of `canary.drivers.probes.Notice` that the driver can report."""
     topology: Topology = field(default_factory=Topology)
     """Set by `of_shard` if the shard depends on separate chat services. Alerts then give other advice."""
     hosted_domains: tuple[str, ...] = ()
-    """The domains of the provider to which `billed` and `Limits.calls_per_month` apply, with their subdomains. Empty: every address."""
+    """The domains of the provider to which `billed` and `Limits.calls_per_month` apply, with their
+    subdomains. Empty: every address.
+    """
     clean_up: str = ""
-    """How the operator gets old heartbeats deleted if `removes_heartbeats` is false, as a clause for people."""
+    """How the operator gets old heartbeats deleted if `removes_heartbeats` is false, as a clause for
+    people.
+    """
     default_period_s: float = 1.0
     """The period of a shard if the configuration gives none."""
     default_canaries: int = 3

@@ -16,7 +16,10 @@ PAUSE_S = 5.0
 """For how long extra traffic pauses after a sign of strain."""
 
 RESERVE = 0.25
-"""The share that only probes and renewals may spend. Their regular ones are minutes apart, so their alerts depend on it."""
+"""The share that only probes and renewals may spend.
+
+Their regular ones are minutes apart, so their alerts depend on it.
+"""
 
 HEARTBEAT_SHARE, READ_SHARE = 0.2, 0.1
 """The extra heartbeats and the extra lookups that the refill pays for, for each usual heartbeat."""
@@ -25,7 +28,10 @@ ROUNDS_MIN = 12
 """With a long period, a full budget still pays for the heartbeats of so many rounds."""
 
 PROBE_ROUNDS, RENEWAL_ROUNDS = 24, 48
-"""A full budget pays for so many of each probe, or of each canary's renewal. That proves one failure and its end."""
+"""A full budget pays for so many of each probe, or of each canary's renewal.
+
+That proves one failure and its end.
+"""
 
 
 class Extra(Enum):

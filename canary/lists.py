@@ -11,7 +11,10 @@ def list_text(words: Sequence[str], conjunction: str = "and") -> str:
 
 
 def short_list_text(names: Sequence[str], items_max: int, conjunction: str = "and") -> str:
-    """Return a list for a sentence: `a, b and c`, or `a, b and 3 more`. The count is one of the `items_max` items."""
+    """Return a list for a sentence: `a, b and c`, or `a, b and 3 more`.
+
+    The count is one of the `items_max` items.
+    """
     if len(names) <= items_max:
         return list_text(names, conjunction)
     return first_names_text(names, items_max - 1, conjunction)
@@ -26,7 +29,10 @@ def first_names_text(names: Sequence[str], named_max: int, conjunction: str = "a
 
 
 def number_text(count: int, noun: str) -> str:
-    """Return a number with its noun, such as `1 canary` or `3 canaries`. The noun must have a regular plural."""
+    """Return a number with its noun, such as `1 canary` or `3 canaries`.
+
+    The noun must have a regular plural.
+    """
     if count == 1:
         return f"1 {noun}"
     if noun.endswith("y"):

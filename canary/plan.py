@@ -32,12 +32,14 @@ from canary.probe_plan import ProbeGroup, busiest, probe_groups
 from canary.wire import longest_id
 
 SPEEDUP_MAX = 5
-"""While a shard is suspect, its senders send up to this many times as often. Its budget (`canary.fleet.extra`)
-decides for how long. Several agents of one region share this factor."""
+"""While a shard is suspect, its senders send up to this many times as often. Its budget
+(`canary.fleet.extra`) decides for how long. Several agents of one region share this factor.
+"""
 
 SHARDS_TOGETHER = 4
-"""So many shards get their heartbeats at the same moments. Waking up takes as much CPU time as sending two heartbeats. With more shards,
-the last heartbeat would leave more than a millisecond late."""
+"""So many shards get their heartbeats at the same moments. Waking up takes as much CPU time as sending two
+heartbeats. With more shards, the last heartbeat would leave more than a millisecond late.
+"""
 
 MONTH_S = 30 * 86400.0
 
@@ -45,14 +47,21 @@ CHECK_SUFFIX = "-check"
 """Ends the names of the users and channels of a spot check."""
 
 LANES = 4
-"""The number of copies of the fleet that a gate runs in parallel. The gate needs 138 clean messages past the one node that
-runs the candidate build. Four copies bring them in 35 s at 1 Hz, and no client sends more than in a single fleet."""
+"""The number of copies of the fleet that a gate runs in parallel. The gate needs 138 clean messages past the
+one node that runs the candidate build. Four copies bring them in 35 s at 1 Hz, and no client sends more than
+in a single fleet.
+"""
 
 SPOT_DEADLINE_S = 10.0
-"""The deadline of a probe in a spot check and a gate, so that a check ends within 20 s also if a function is broken."""
+"""The deadline of a probe in a spot check and a gate, so that a check ends within 20 s also if a function is
+broken.
+"""
 
 VISIT_ROUND_S = 210.0
-"""In this time each spare user of a shard visits a canary once. The rest of five minutes is for proving that it fails."""
+"""In this time each spare user of a shard visits a canary once.
+
+The rest of five minutes is for proving that it fails.
+"""
 
 CONNECT_MIN_S = 4.0
 """The shortest default time between two tests of connecting."""
@@ -76,32 +85,40 @@ class Load:
     """Canaries of this agent that send. Those of other agents count only in `live_per_client_per_s`."""
     receivers: int
     outsiders: int
-    """Canaries outside the channels. They only keep a connection: they send nothing and must receive nothing."""
+    """Canaries outside the channels.
+
+    They only keep a connection: they send nothing and must receive nothing.
+    """
     live_per_client_per_s: float
     calls_per_user_per_min: float
     limits: Limits
     users: int
     """Chat users that connect, outsiders included. A canary that renews its session stays the same user."""
     connections_max: int
-    """The most connections at one moment: a renewed session overlaps the old one, and all could renew in one second."""
+    """The most connections at one moment: a renewed session overlaps the old one, and all could renew in one
+    second.
+    """
     messages_per_month: int
     """At the normal rate, without the additional heartbeats for a suspect shard."""
     agents: int = 1
     """The most agents in a sending region, each with its own users and channels. The other fields count this
     agent alone."""
     application_sends_per_min: float = 0.0
-    """The messages of all agents of the fleet, with those of probes, on all shards that are the same application as this one."""
+    """The messages of all agents of the fleet, with those of probes, on all shards that are the same
+    application as this one.
+    """
     spare_users: int = 0
-    """The accounts that `users` of the shard adds. Each opens one short session in every `VISIT_ROUND_S`. All agents of an instance
-    share these accounts, and the field `users` does not count them."""
+    """The accounts that `users` of the shard adds. Each opens one short session in every `VISIT_ROUND_S`. All
+    agents of an instance share these accounts, and the field `users` does not count them.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
     """Which canaries an agent runs, and when each of them sends.
 
-    Each sender sends one heartbeat in every period. `phase_s` maps its name to its send time, in seconds after the start of
-    the period.
+    Each sender sends one heartbeat in every period. `phase_s` maps its name to its send time, in seconds
+    after the start of the period.
     """
 
     config: Config
@@ -119,8 +136,9 @@ class Plan:
     """Each session is first renewed within this time, or within `[heartbeat] renew` if that is shorter."""
     probes: tuple[ProbeGroup, ...] = ()
     probe_rounds: int | None = None
-    """The number of probes of each function that each prober makes, the first at once and without long waits, as in a spot check.
-    None: until the run ends, and the probers are spread over the period."""
+    """The number of probes of each function that each prober makes, the first at once and without long waits,
+    as in a spot check. None: until the run ends, and the probers are spread over the period.
+    """
     spare_users: dict[str, tuple[CanaryName, ...]] = field(default_factory=dict)
     """For each shard with `users`: the accounts that take turns besides the canaries' own."""
     reserve: tuple[Canary, ...] = ()
@@ -158,9 +176,9 @@ class Plan:
         return tuple(route for route in self.routes if route.sender in on_shard)
 
     def creator_elsewhere(self, shard: str) -> Canary | None:
-        """Return the canary of another agent that must add this agent's canaries to the channels. None on most shards.
+        """Return the canary of another agent that must add this agent's canaries to the channels.
 
-        Every agent finds the same one: the first canary of the shard's own region.
+        None on most shards. Every agent finds the same one: the first canary of the shard's own region.
         """
         at = self.config.shard(shard)
         if not (at.token_command and at.driver.only_creator_adds):
@@ -185,12 +203,12 @@ def make_plan(
 ) -> Plan:
     """Decide which canaries run, where they connect, and when they send.
 
-    `random` chooses the send times. `regions` are those of this agent, empty for all; the others run in agents of their
-    own. `instance` names the agent if its regions have several, and is empty for the first one. Agents with different names
-    share no user and no channel.
+    `random` chooses the send times. `regions` are those of this agent, empty for all; the others run in
+    agents of their own. `instance` names the agent if its regions have several, and is empty for the first
+    one. Agents with different names share no user and no channel.
 
-    Raises ConfigError if a region does not exist or has no such instance, if there is no route, or if the load exceeds a
-    limit of a shard. The error then shows the calculation.
+    Raises ConfigError if a region does not exist or has no such instance, if there is no route, or if the
+    load exceeds a limit of a shard. The error then shows the calculation.
     """
     if instance:
         config = _of_instance(config, regions, instance)
@@ -302,7 +320,10 @@ def _of_instance(config: Config, regions: tuple[str, ...], instance: str) -> Con
     if without or not found:
         where = f"regions.{without[0]}" if without else "regions"
         names = ", ".join(dict.fromkeys(name for region in config.regions for name in region.instances))
-        problem = f'there is no instance `{instance}`; there are {names or "none"}. Add it with `instances = ["{instance}"]`'
+        problem = (
+            f"there is no instance `{instance}`; there are {names or 'none'}. "
+            f'Add it with `instances = ["{instance}"]`'
+        )
         raise ConfigError([Problem(where, None, problem)])
     shards = []
     for shard in config.shards:
@@ -321,17 +342,20 @@ def _sent_from(shard: Shard, regions: Sequence[str]) -> Shard:
 def shape_of(canary: CanaryName, seq: int, channels: Sequence[str]) -> Shape:
     """Choose the channel, size and character set of a heartbeat from its sender and sequence number.
 
-    Each sender starts at its own place in the cycle of shapes. 2 of 7 heartbeats are large, and 1 of 3 are unicode. Some in a row
-    use the same channel, since a wrong order can show only within one channel. Of two channels, 2 of 5 heartbeats use the second. Of
-    N channels, a sender uses all within 1.3 N heartbeats, and three senders whose names differ by a number in a third of that.
+    Each sender starts at its own place in the cycle of shapes. 2 of 7 heartbeats are large, and 1 of 3 are
+    unicode. Some in a row use the same channel, since a wrong order can show only within one channel. Of two
+    channels, 2 of 5 heartbeats use the second. Of N channels, a sender uses all within 1.3 N heartbeats, and
+    three senders whose names differ by a number in a third of that.
     """
-    # 3, 5 and 7 have no common factor, so all combinations occur and no two features always occur together. All three are
-    # odd, so no feature coincides with a fault that affects every second heartbeat. Senders whose names differ by a number
-    # are neighbours in the cycle, so the large heartbeats of three neighbours fall into different periods.
+    # 3, 5 and 7 have no common factor, so all combinations occur and no two features always occur together.
+    # All three are odd, so no feature coincides with a fault that affects every second heartbeat. Senders
+    # whose names differ by a number are neighbours in the cycle, so the large heartbeats of three neighbours
+    # fall into different periods.
     start, number = sum(canary.encode()), len(channels)
     place = seq + start
     size, text = "large" if place % 7 in (0, 3) else "small", "unicode" if place % 3 == 0 else "ascii"
-    # 47 of 61 heartbeats move on to the next channel. With these primes a channel does not keep its size or text from lap to lap.
+    # 47 of 61 heartbeats move on to the next channel. With these primes a channel does not keep its size or
+    # text from lap to lap.
     turn = place % 5 >= 3 if number == 2 else (seq * 47 // 61 + start * number // 3) % number
     return _shared_shape(channels[turn], size, text)
 
@@ -345,10 +369,11 @@ def spot_check(
 ) -> Config:
     """Return the configuration for `canary check` of these shards from these regions, with `only` these functions; empty means all.
 
-    The check has its own users and channels, so it does not receive the heartbeats of running agents or use up their rate
-    limits. If a shard's own region does not take part, the first region that does sends instead. Every heartbeat is looked
-    up in store and replay, since a check sends few. To reach more than two channels sooner, the period is as short as the limits allow.
-    With `only`, two channels are used. Raises ConfigError if a shard does not exist, or `only` names a function that cannot be probed.
+    The check has its own users and channels, so it does not receive the heartbeats of running agents or use
+    up their rate limits. If a shard's own region does not take part, the first region that does sends
+    instead. Every heartbeat is looked up in store and replay, since a check sends few. To reach more than two
+    channels sooner, the period is as short as the limits allow. With `only`, two channels are used. Raises
+    ConfigError if a shard does not exist, or `only` names a function that cannot be probed.
     """
     checked = _with_functions(config, _chosen_shards(config, shards), only)
     checked = [
@@ -377,9 +402,10 @@ def _with_timings(heartbeat: Heartbeats, timings: Mapping[str, Heartbeats]) -> H
 def gate_fleet(config: Config, shards: tuple[str, ...] = (), only: tuple[str, ...] = ()) -> Config:
     """Return the configuration for `canary gate` of these shards, with `only` these functions; empty means all.
 
-    It has `LANES` copies of each shard, which run in parallel so that the gate decides sooner. Each copy has its own users
-    and channel, so the gate does not receive the heartbeats of running agents or use up their rate limits. Only the first copy
-    probes functions, as often as the chat's limits allow. Raises ConfigError as `spot_check` does.
+    It has `LANES` copies of each shard, which run in parallel so that the gate decides sooner. Each copy has
+    its own users and channel, so the gate does not receive the heartbeats of running agents or use up their
+    rate limits. Only the first copy probes functions, as often as the chat's limits allow. Raises ConfigError
+    as `spot_check` does.
 
     Only the shard's own region sends: a gate runs in one place, so further regions would only add load.
     """
@@ -395,7 +421,10 @@ def gate_fleet(config: Config, shards: tuple[str, ...] = (), only: tuple[str, ..
 
 
 def of_shards(config: Config, shards: tuple[str, ...]) -> Config:
-    """Return the configuration with only these shards; empty means all. Raises ConfigError if a shard does not exist."""
+    """Return the configuration with only these shards; empty means all.
+
+    Raises ConfigError if a shard does not exist.
+    """
     return replace(config, shards=tuple(_chosen_shards(config, shards)))
 
 
@@ -419,7 +448,10 @@ def _with_functions(config: Config, shards: Sequence[Shard], only: Sequence[str]
     listed = {function.name: function for shard in shards for function in shard.functions}
     for name in only:
         if name != TEXT and name not in listed:
-            problem = f"no chosen shard has `{name}` in its `functions`; add it there, or choose from {', '.join([TEXT, *listed])}"
+            problem = (
+                f"no chosen shard has `{name}` in its `functions`; add it there, "
+                f"or choose from {', '.join([TEXT, *listed])}"
+            )
             raise ConfigError([Problem("--only", None, problem)])
         if name != TEXT and not listed[name].quick:
             raise ConfigError(
@@ -613,8 +645,8 @@ def _excess(load: Load, config: Config) -> list[Problem]:
         senders = round(load.live_per_client_per_s * period_s)
         enough_s = senders / load.limits.live_per_client_per_s
         problems.append(
-            f"{senders} senders / {period_s:g} s = {load.live_per_client_per_s:g} live messages/s to every client; "
-            f"the limit is {load.limits.live_per_client_per_s:g}. A period of {enough_s:g}s keeps it"
+            f"{senders} senders / {period_s:g} s = {load.live_per_client_per_s:g} live messages/s to every "
+            f"client; the limit is {load.limits.live_per_client_per_s:g}. A period of {enough_s:g}s keeps it"
         )
     if load.calls_per_user_per_min > load.limits.calls_per_user_per_min:
         enough_s = 60 / load.limits.calls_per_user_per_min
@@ -636,7 +668,8 @@ def _excess_of_probes(load: Load, groups: Sequence[ProbeGroup]) -> list[Problem]
     text = (
         f"the traffic breaks a limit ({load.limits.source}): a user of the probes "
         f"makes {sent_per_min:.3g} sends/min and "
-        f"gets {live_per_s:.3g} live messages/s. Make each `period` in [probes.NAME] {ceil(times)} times as long"
+        f"gets {live_per_s:.3g} live messages/s. Make each `period` in [probes.NAME] {ceil(times)} "
+        "times as long"
     )
     return [Problem(f"shards.{load.shard}.functions", None, text)] if times > 1 else []
 
@@ -651,8 +684,9 @@ def _long_names(config: Config, canaries: tuple[Canary, ...]) -> list[Problem]:
         most = shard.driver.message_id_chars_max
         if most is not None and (excess := longest.get(shard.name, 0) - most) > 0:
             text = (
-                f"the names are too long: `{shard.driver.name}` accepts message ids of at most {most} letters, and an id "
-                f"contains the names of region, node (or shard) and instance. Shorten them by {excess} letters together"
+                f"the names are too long: `{shard.driver.name}` accepts message ids of at most {most} "
+                "letters, and an id contains the names of region, node (or shard) and instance. "
+                f"Shorten them by {excess} letters together"
             )
             problems.append(Problem(f"shards.{shard.name}", None, text))
     return problems
@@ -668,7 +702,8 @@ def _unknown_regions(config: Config, chosen: tuple[str, ...]) -> list[Problem]:
 
 
 def _phases(config: Config, canaries: tuple[Canary, ...], random: Random) -> dict[CanaryName, float]:
-    # The senders of a shard are spread evenly over the period. The start is random, so that two agents do not send at the same moments.
+    # The senders of a shard are spread evenly over the period. The start is random, so that two agents do not
+    # send at the same moments.
     phases: dict[CanaryName, float] = {}
     start, together = 0.0, SHARDS_TOGETHER
     for shard in config.shards:

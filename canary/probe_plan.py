@@ -1,8 +1,9 @@
 """Decides which users probe which function of a shard, and which of them must see the result.
 
-The entries of a shard are divided into teams of up to three. A team has users and channels of its own, and every ordered pair of its
-entries is a route. So the load on a user does not depend on the size of the shard, and the total grows only in proportion to it.
-Each entry has one user for each `Role` that the listed functions need.
+The entries of a shard are divided into teams of up to three. A team has users and channels of its own, and
+every ordered pair of its entries is a route. So the load on a user does not depend on the size of the shard,
+and the total grows only in proportion to it. Each entry has one user for each `Role` that the listed
+functions need.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -18,10 +19,15 @@ from canary.events import Canary, CanaryName, Route
 from canary.functions import Function, Role, SharedStep, Trait
 
 TEAM_MAX = 3
-"""Three nodes are enough to tell a sending from a receiving node. On Stream a session follows the presence of at most ten users."""
+"""Three nodes are enough to tell a sending from a receiving node.
+
+On Stream a session follows the presence of at most ten users.
+"""
 
 STEM_CHARS_MAX = 40
-"""So much of the id of `Shard.channel` begins the id of a channel of the probes, which then has at most 64 characters."""
+"""So much of the id of `Shard.channel` begins the id of a channel of the probes, which then has at most 64
+characters.
+"""
 
 
 MEMBERSHIP_CALLS = 3
@@ -54,7 +60,10 @@ class Team:
         return [user for of_role in self.users.values() for user in of_role]
 
     def own_channel(self, user: Canary) -> str:
-        """Return the channel that exists for one user. That of a prober is where it adds and removes members."""
+        """Return the channel that exists for one user.
+
+        That of a prober is where it adds and removes members.
+        """
         return channel_for(self.stem, "user", user.name)
 
     def channels_of(self, user: Canary) -> list[str]:
@@ -63,16 +72,25 @@ class Team:
 
 @dataclass(frozen=True, slots=True)
 class ProbeGroup:
-    """The probes of one function on one shard. Each canary that `sends` makes one probe in each period of the function."""
+    """The probes of one function on one shard.
+
+    Each canary that `sends` makes one probe in each period of the function.
+    """
 
     function: Function
     shard: str
     canaries: tuple[Canary, ...]
     """The users that act, and those that must see the result. One that is no `member` must see nothing."""
     routes: tuple[Route, ...]
-    """From each user that acts to each that must see the result. One probe may use only some: see `ProbeFact.receivers`."""
+    """From each user that acts to each that must see the result.
+
+    One probe may use only some: see `ProbeFact.receivers`.
+    """
     calls: float = 0.0
-    """The calls to the chat that all these users make in one period, with the clean-up. Shared steps count for the first function."""
+    """The calls to the chat that all these users make in one period, with the clean-up.
+
+    Shared steps count for the first function.
+    """
     messages: float = 0.0
     """How many of these calls send a message."""
     teams: tuple[Team, ...] = ()
@@ -84,7 +102,10 @@ class ProbeGroup:
 
     @property
     def has_extra_probes(self) -> bool:
-        """Whether the function is probed more often after a failure. Not if a probe needs a long wait, or a limit forbids it."""
+        """Whether the function is probed more often after a failure.
+
+        Not if a probe needs a long wait, or a limit forbids it.
+        """
         is_limited = self.period_min_s >= self.function.period_s
         return not is_limited and not self.function.needs_long_wait
 
@@ -92,8 +113,9 @@ class ProbeGroup:
 def addressed_place(place: int, number: int, size: int) -> int:
     """Return the entry of a team that the prober at `place` addresses in round `number`, for `Reach.NEXT`.
 
-    Each entry is addressed once in each round. The first round, which is the only one of a spot check, crosses nodes everywhere. Later,
-    one of three probers stays on its node, so that a fault between the nodes shows in every round and can be told from one everywhere.
+    Each entry is addressed once in each round. The first round, which is the only one of a spot check,
+    crosses nodes everywhere. Later, one of three probers stays on its node, so that a fault between the nodes
+    shows in every round and can be told from one everywhere.
     """
     if number > 0 and size == TEAM_MAX:
         return (number - place) % size
@@ -101,7 +123,10 @@ def addressed_place(place: int, number: int, size: int) -> int:
 
 
 def channel_for(stem: str, purpose: str, unique: str) -> str:
-    """Return the name of a channel of the probes, such as `messaging:canary-team-5f0c2a9e41`. `stem` is `Shard.channel`."""
+    """Return the name of a channel of the probes, such as `messaging:canary-team-5f0c2a9e41`.
+
+    `stem` is `Shard.channel`.
+    """
     kind, _, name = stem.partition(":")
     digest = blake2b(f"{stem} {unique}".encode(), digest_size=5).hexdigest()
     return f"{kind}:{name[:STEM_CHARS_MAX]}-{purpose}-{digest}"
@@ -119,7 +144,10 @@ def changes_membership(functions: Iterable[Function]) -> bool:
 
 
 def probe_groups(shard: Shard) -> list[ProbeGroup]:
-    """Return a group for each function that the shard lists. All users connect from the shard's own region."""
+    """Return a group for each function that the shard lists.
+
+    All users connect from the shard's own region.
+    """
     if not shard.functions:
         return []
     entries = shard.entries
@@ -200,7 +228,10 @@ def _routes(function: Function, team: Team) -> list[Route]:
 
 
 def _cost(shard: Shard, function: Function) -> tuple[float, float]:
-    """Return the calls of one probe without the reads, and its messages. A shared step counts for the first function that has it."""
+    """Return the calls of one probe without the reads, and its messages.
+
+    A shared step counts for the first function that has it.
+    """
     calls, messages, deletions = function.cost.calls, function.cost.messages, function.cost.deletions
     sharing = [
         other

@@ -1,15 +1,17 @@
 """Keeps a bug in one part of an agent from ending the others.
 
-A *part* is a long-lived task or a step outside the judge, such as the probes of a shard or the export of traces. Its name is shown to the
-operator and is the label of a metric, so it must come from the code or the configuration, and never from a chat.
+A *part* is a long-lived task or a step outside the judge, such as the probes of a shard or the export of
+traces. Its name is shown to the operator and is the label of a metric, so it must come from the code or the
+configuration, and never from a chat.
 
     nursery.start_soon(keep_running, "clean-up of us-east", remove_old_heartbeats, driver)
 
     with isolated("metrics"):
         count(event)
 
-The supervisor is a context variable, as the handlers of `logging` are global: every task of the agent inherits it, and no layer has to
-pass it on. Outside `supervising`, as in the test of a single part, these functions catch nothing.
+The supervisor is a context variable, as the handlers of `logging` are global: every task of the agent
+inherits it, and no layer has to pass it on. Outside `supervising`, as in the test of a single part, these
+functions catch nothing.
 """
 
 from collections import Counter
@@ -29,7 +31,10 @@ RESTART_FIRST_S, RESTART_MAX_S = 1.0, 30.0
 """The first and the longest wait before a part that has failed starts again."""
 
 RECOVERED_AFTER_S = 60.0
-"""A part counts as failing for this time after a bug. It is longer than any wait, so a part that fails at each start always counts."""
+"""A part counts as failing for this time after a bug.
+
+It is longer than any wait, so a part that fails at each start always counts.
+"""
 
 REPEAT_AFTER_S = 60.0
 """The same bug in the same part is reported at most once in this time."""
@@ -80,7 +85,8 @@ def current_supervisor() -> Supervisor | None:
 def supervising(say: Callable[[str], None], random: Random) -> Iterator[Supervisor]:
     """Supervise the parts that run in the `with` block, also in tasks that are started there.
 
-    Inside another such block, the outer supervisor stays. So its counts continue when a reload replaces the agent.
+    Inside another such block, the outer supervisor stays. So its counts continue when a reload replaces the
+    agent.
     """
     supervisor = current_supervisor() or Supervisor(say, random)
     token = _supervisor.set(supervisor)
@@ -93,7 +99,8 @@ def supervising(say: Callable[[str], None], random: Random) -> Iterator[Supervis
 class isolated:
     """A context manager that records any exception of its block as a bug in `part`, and continues after the block.
 
-    A cancellation passes, also if it is in one group with a bug. So do the exceptions in `fatal`, which are meant to end the agent.
+    A cancellation passes, also if it is in one group with a bug. So do the exceptions in `fatal`, which are
+    meant to end the agent.
     """
 
     __slots__ = ("_fatal", "_part", "failed")
@@ -130,8 +137,8 @@ async def keep_running(
 ) -> None:
     """Run `task(*arguments)` until it returns. After each bug in it, wait and call it again.
 
-    The task must be able to continue from whatever state the bug has left, and must not report what it has missed as a success.
-    The exceptions in `fatal` pass.
+    The task must be able to continue from whatever state the bug has left, and must not report what it has
+    missed as a success. The exceptions in `fatal` pass.
     """
     failures = 0
     while True:

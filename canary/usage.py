@@ -1,7 +1,8 @@
 """Estimates what a healthy fleet uses of a chat in a month, and finds the periods that fit a budget of calls.
 
-Providers bill for users, calls and stored messages. The estimate leaves out what depends on events: extra heartbeats and lookups during a
-failure, spot checks and gates. It also leaves out the deletion of old heartbeats and of leftovers, which is about one call in a hundred.
+Providers bill for users, calls and stored messages. The estimate leaves out what depends on events: extra
+heartbeats and lookups during a failure, spot checks and gates. It also leaves out the deletion of old
+heartbeats and of leftovers, which is about one call in a hundred.
 Behind a load balancer it assumes `min_nodes` nodes, except for the most connections.
 """
 
@@ -115,7 +116,8 @@ def _connect_tests(plan: Plan, load: Load) -> float:
 def periods_within(config: Config, calls_max: int) -> Periods:
     """Return the shortest periods, from those of `config` on, with which its first agents make at most so many calls in 30 days.
 
-    Probes get at most half of the calls, unless heartbeats need less. If no periods fit, return the longest ones, with their calls.
+    Probes get at most half of the calls, unless heartbeats need less. If no periods fit, return the longest
+    ones, with their calls.
     """
     configured_s = min(config.heartbeat.of(shard.name).period_s for shard in config.shards)
     heartbeat_calls = _calls(config, configured_s, 0).heartbeats

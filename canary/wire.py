@@ -1,14 +1,14 @@
 """The heartbeat inside a chat message: `encode` makes the message, `recognise` finds the heartbeat in a received one.
 
-The message has a custom field with everything that a receiver in another agent needs to expect the next heartbeat:
-fleet, epoch, sequence number, period and intended time. If other agents receive the heartbeat, a report follows: the
-state of the sender's clock, the node that accepts the heartbeat, and what became of the heartbeats before it. If the clocks
-of two machines differ, `early` says so. `failed` names heartbeats that failed at a receiver, and `errors`
-marks those whose spans show it. The field also contains the trace context, and a digest that reveals whether
-the message was altered.
+The message has a custom field with everything that a receiver in another agent needs to expect the next
+heartbeat: fleet, epoch, sequence number, period and intended time. If other agents receive the heartbeat, a
+report follows: the state of the sender's clock, the node that accepts the heartbeat, and what became of the
+heartbeats before it. If the clocks of two machines differ, `early` says so. `failed` names heartbeats that
+failed at a receiver, and `errors` marks those whose spans show it. The field also contains the trace context,
+and a digest that reveals whether the message was altered.
 
-Versions of canary that do not know the report ignore it. They still find the message intact, because the digest covers
-every field, whatever its name.
+Versions of canary that do not know the report ignore it. They still find the message intact, because the
+digest covers every field, whatever its name.
 """
 
 import re
@@ -37,11 +37,13 @@ VERSION = 1
 """The version of the format of the custom field."""
 
 LARGE_CHARS = 4500
-"""The length of the text of a large heartbeat. It makes the chat's event larger than 4096 bytes, which is a memory page
-and a common buffer size. Stream Chat limits a text to 5000 characters."""
+"""The length of the text of a large heartbeat. It makes the chat's event larger than 4096 bytes, which is a
+memory page and a common buffer size. Stream Chat limits a text to 5000 characters.
+"""
 FOREIGN = "größer, κόσμε, привет, שלום, 你好, 안녕, 🐤"
-"""Letters of two, three and four bytes in UTF-8, in both writing directions. They are in composed form (NFC), so that a
-chat that normalises text returns the same."""
+"""Letters of two, three and four bytes in UTF-8, in both writing directions. They are in composed form (NFC),
+so that a chat that normalises text returns the same.
+"""
 
 PERIOD_MS_MAX, DUE_NS_MAX = 10**9, 2**63
 """Numbers beyond these are no heartbeat's. They could not be converted to seconds of a clock."""
@@ -50,7 +52,10 @@ REPORT_CHARS_MAX = 400
 """The maximum length of the report. The oldest of the earlier heartbeats are left out of a longer one."""
 
 READ_CHARS_MAX = 10 * REPORT_CHARS_MAX
-"""A longer field `report` or `early` is ignored: any member of a channel can send one. The margin is for later versions."""
+"""A longer field `report` or `early` is ignored: any member of a channel can send one.
+
+The margin is for later versions.
+"""
 
 NAME_CHARS_MAX = 64
 """The maximum length of the name of a node or build in a report. A longer name is cut."""
@@ -65,7 +70,9 @@ ANSWERS = {
 """How a report writes what became of an earlier heartbeat."""
 
 EARLY = re.compile(r"\b([0-9a-f]+) ([0-9]{1,12})\b", re.ASCII)
-"""One part of the field `early`: a machine whose heartbeats arrive before they were sent, and how many milliseconds before."""
+"""One part of the field `early`: a machine whose heartbeats arrive before they were sent, and how many
+milliseconds before.
+"""
 
 EARLY_MAX = 4
 """The maximum number of machines in the field `early`."""
@@ -74,7 +81,9 @@ FAILED_CHARS_MAX = 400
 """The maximum length of the field `failed`."""
 
 FAILED = re.compile(r"([a-z0-9]+\.[a-z0-9-]+)((?: [0-9]{1,9})+)", re.ASCII)
-"""One part of the field `failed`: epoch and sender, and the sequence numbers of the heartbeats that failed."""
+"""One part of the field `failed`: epoch and sender, and the sequence numbers of the heartbeats that
+failed.
+"""
 
 ERRORS = re.compile(rf"[0-9a-f]{{1,{FAILED_CHARS_MAX}}}", re.ASCII)
 """The field `errors`: a number with a bit for each heartbeat in `failed`, the lowest for the first."""
@@ -107,21 +116,26 @@ class Origin:
 
 
 def heartbeat_id(epoch: str, sender: str, seq: int) -> HeartbeatId:
-    """Return the id of a heartbeat, such as `k3x9.us-east-1.42`. The epoch identifies one run of the agent."""
+    """Return the id of a heartbeat, such as `k3x9.us-east-1.42`.
+
+    The epoch identifies one run of the agent.
+    """
     return HeartbeatId(f"{epoch}.{sender}.{seq}")
 
 
 def longest_id(sender: str) -> HeartbeatId:
     """Return the longest id that a heartbeat of this sender can have, for sequence numbers below 10**9."""
-    # An epoch is a time in milliseconds as hex digits: eleven until the year 2527. A sender needs years for 10**9 heartbeats.
+    # An epoch is a time in milliseconds as hex digits: eleven until the year 2527. A sender needs years for
+    # 10**9 heartbeats.
     return heartbeat_id("f" * 11, sender, 10**9 - 1)
 
 
 def encode(heartbeat: Heartbeat, fleet: str, period_s: float) -> dict[str, Any]:
     """Return a heartbeat as a chat message with the fields `id`, `text`, `silent` and `canary`.
 
-    `silent` asks the chat to send no notifications. `canary` has the sequence number, the intended time and a digest. A
-    driver may transmit the fields in another form, but must restore them before it calls `recognise`.
+    `silent` asks the chat to send no notifications. `canary` has the sequence number, the intended time and a
+    digest. A driver may transmit the fields in another form, but must restore them before it calls
+    `recognise`.
     """
     text = _text(heartbeat)
     body: dict[str, Any] = {
@@ -147,9 +161,10 @@ def encode(heartbeat: Heartbeat, fleet: str, period_s: float) -> dict[str, Any]:
 
 
 def recognise(message: Mapping[str, Any], fleet: str) -> Recognised | None:
-    """Return the heartbeat of `fleet` in a received chat message, or None. An invalid message raises no error.
+    """Return the heartbeat of `fleet` in a received chat message, or None.
 
-    The fields `id`, `text` and `canary` must be as `encode` made them; other fields are ignored.
+    An invalid message raises no error. The fields `id`, `text` and `canary` must be as `encode` made them;
+    other fields are ignored.
     """
     name = find_id(message, fleet)
     if name is None:
@@ -171,7 +186,10 @@ def find_id(message: Mapping[str, Any], fleet: str) -> HeartbeatId | None:
 
 
 def read_origin(heartbeat: Recognised) -> Origin | None:
-    """Return what a received heartbeat states about itself. None if it was altered, or if its fields are invalid."""
+    """Return what a received heartbeat states about itself.
+
+    None if it was altered, or if its fields are invalid.
+    """
     body = heartbeat.body
     try:
         seq, period_ms, due_ns = (int(body[key]) for key in ("seq", "period_ms", "due_ns"))
@@ -216,17 +234,20 @@ def _text(heartbeat: Heartbeat) -> str:
 
 
 def _digest(name: str, text: object, body: Mapping[str, Any]) -> str:
-    # The digest reveals whether the message was altered. The order in which the fields arrive does not matter.
+    # The digest reveals whether the message was altered. The order in which the fields arrive does not
+    # matter.
     parts = [name, str(text), *(f"{key}={body[key]}" for key in sorted(body))]
     return blake2b("\x00".join(parts).encode(errors="replace"), digest_size=8).hexdigest()
 
 
-# --- the report for other agents -----------------------------------------------------------------------------------
+# --- the report for other agents ----------------------------------------------------------------------------
 #
-# One line of text, because a chat may change numbers and lists, such as `3f2a 0 1500 2 us-1 good-1;1000 a 0 35;2000 s 0 0`:
+# One line of text, because a chat may change numbers and lists, such as `3f2a 0 1500 2 us-1 good-1;1000 a 0
+# 35;2000 s 0 0`:
 #
-#     MACHINE STEP_US ERROR_US LAG_MS NODE BUILD        this heartbeat and its sender; `-` stands for an unknown value
-#     AGO_MS ANSWER LAG_MS ANSWERED_MS [NODE BUILD]     each heartbeat before it, the latest first
+#     MACHINE STEP_US ERROR_US LAG_MS NODE BUILD        this heartbeat and its sender; `-` stands for an
+#     unknown value AGO_MS ANSWER LAG_MS ANSWERED_MS [NODE BUILD]     each heartbeat before it, the latest
+#     first
 
 
 def _report_text(report: SenderReport) -> str:
@@ -292,7 +313,7 @@ def _unquoted(text: str) -> str:
     return "" if text == "-" else unquote(text)[:NAME_CHARS_MAX]
 
 
-# --- failed heartbeats, such as `k3x9.us-east-1 42 43;k3x9.us-east-2 42` ------------------------------------------------
+# --- failed heartbeats, such as `k3x9.us-east-1 42 43;k3x9.us-east-2 42` ------------------------------------
 
 
 def fit_failed(names: Iterable[HeartbeatId]) -> tuple[HeartbeatId, ...]:

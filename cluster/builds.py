@@ -126,7 +126,10 @@ class Build:
         return True
 
     def is_found(self, is_match: bool) -> bool:
-        """Return whether a search returns a message. `is_match` is whether it has the words that were asked for."""
+        """Return whether a search returns a message.
+
+        `is_match` is whether it has the words that were asked for.
+        """
         return is_match
 
     def download(self, data: bytes) -> bytes:
@@ -134,7 +137,10 @@ class Build:
         return data
 
     def webhook_secret(self, secret: str) -> str | None:
-        """Return the key that a webhook is signed with, given the application's secret. None sends no webhook."""
+        """Return the key that a webhook is signed with, given the application's secret.
+
+        None sends no webhook.
+        """
         return secret
 
 
@@ -289,7 +295,10 @@ class OneChannel(WithholdingBuild):
 
 
 class TenthOfChannels(WithholdingBuild):
-    """Withholds the live messages of one channel in ten (by hash). Two channels usually miss it: set `channels`."""
+    """Withholds the live messages of one channel in ten (by hash).
+
+    Two channels usually miss it: set `channels`.
+    """
 
     name = "tenth-of-channels"
 
@@ -573,7 +582,10 @@ class Slow(Build):
 
 
 class Broken(Build):
-    """Breaks single functions, and leaves plain messages working. DEFECTS are joined by `-` (default edit)."""
+    """Breaks single functions, and leaves plain messages working.
+
+    DEFECTS are joined by `-` (default edit).
+    """
 
     name = "broken"
     argument_name = "DEFECTS"

@@ -1,6 +1,7 @@
 """Lists the builds and faults of the cluster, for the command line.
 
-The descriptions are the first lines of the docstrings in `builds.py` and `faults.py`, and the table in `defects.py`.
+The descriptions are the first lines of the docstrings in `builds.py` and `faults.py`, and the table in
+`defects.py`.
 """
 
 from cluster.builds import BUILDS, Build

@@ -1,6 +1,7 @@
-"""The defects that the build `broken` can have. Each breaks one function of the chat, and leaves plain messages working.
+"""The defects that the build `broken` can have.
 
-A defect has the name of its function, with a suffix if the function has several.
+Each breaks one function of the chat, and leaves plain messages working. A defect has the name of its
+function, with a suffix if the function has several.
 """
 
 from collections.abc import Callable, Mapping
@@ -24,7 +25,9 @@ class Defect:
     failing_call: str = ""
     """The call that is answered with status 500."""
     answers: Mapping[str, Callable[[Document, Document], Document]] = field(default_factory=dict)
-    """By the name of a call: takes its arguments and its answer, and returns the fields that the answer has instead."""
+    """By the name of a call: takes its arguments and its answer, and returns the fields that the answer has
+    instead.
+    """
     is_found: Callable[[bool], bool] = lambda is_match: is_match
     """Whether a search returns a message, given whether it matches."""
     download: Callable[[bytes], bytes] = lambda data: data

@@ -4,8 +4,9 @@ A canary fleet is scored against this log. Each line is therefore written after 
 performs it, and faulty builds cannot change it: a message that a build withholds has no `hand` line, and one
 that it repeats or leaks has a line for each delivery.
 
-`began` is when the refused call arrived. A node logs refusals only while it is ready. An `omit` line of a read
-may name a message that was never sent: a node does not know what another has acknowledged without storing it.
+`began` is when the refused call arrived. A node logs refusals only while it is ready. An `omit` line of a
+read may name a message that was never sent: a node does not know what another has acknowledged without
+storing it.
 
 Each node has one file of JSON lines, which is appended to across restarts. `t` is seconds since 1970.
 `cluster.jsonl` holds the faults that were applied to nodes and links from outside.
@@ -16,10 +17,10 @@ Each node has one file of JSON lines, which is appended to across restarts. `t` 
 {..., "what": "accept", "message": M, "cid": CID, "user": U}   acknowledged and stored
 {..., "what": "accept", ..., "stored": "no"}                   acknowledged by a faulty build, but not stored
 {..., "what": "hand", "message": M, "connection": C, "user": U, "type": EVENT}   written to that websocket
-{..., "what": "refuse", "call": NAME, "status": 503, "began": 1.2}   a call, or "Connect", failed through a fault of the node
-{..., "what": "ask", "message": M}                             a client read this message by its id
-{..., "what": "omit", "message": M, "answer": "read" | "replay"}   that answer lacked the message
-{"t": 1.5, "node": "cluster", "build": "", "what": "fault" | "heal", "fault": KIND, "target": T, "hit": NAMES}
+{..., "what": "refuse", "call": NAME, "status": 503, "began": 1.2}   a call, or "Connect", failed through a
+fault of the node {..., "what": "ask", "message": M}                             a client read this message by
+its id {..., "what": "omit", "message": M, "answer": "read" | "replay"}   that answer lacked the message {"t":
+1.5, "node": "cluster", "build": "", "what": "fault" | "heal", "fault": KIND, "target": T, "hit": NAMES}
 """
 
 import json

@@ -230,7 +230,10 @@ class LinkFault(Fault):
 
 
 class StallLink(LinkFault):
-    """Hold back every byte on the link, both ways, with its connections open. Healing delivers them in order."""
+    """Hold back every byte on the link, both ways, with its connections open.
+
+    Healing delivers them in order.
+    """
 
     kind = "stall"
     state = "stalled"
@@ -282,7 +285,8 @@ class ActiveFaults:
         if fault.target in self._on:
             state = self._on[fault.target].state
             raise InvalidFault(
-                f"{fault.target} is already {state}; heal it with `python -m cluster fault heal {fault.target}`"
+                f"{fault.target} is already {state}; heal it with `python -m cluster fault heal "
+                f"{fault.target}`"
             )
 
     async def begin(self, fault: Fault, for_s: float | None) -> None:

@@ -17,8 +17,8 @@ from typing import Any
 # nothing.
 OUTBOUND_EVENTS_MAX = 256
 
-# Close code "going away": the node restarts, and clients reconnect. It must not be 1000, because official clients
-# do not reconnect after that code.
+# Close code "going away": the node restarts, and clients reconnect. It must not be 1000, because official
+# clients do not reconnect after that code.
 CLOSE_DRAIN = 1001
 # Close code "try again later", for a client that does not read. Clients may rely on this: if an event was
 # dropped, the websocket is closed.

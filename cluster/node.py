@@ -313,8 +313,8 @@ class Node:
             self._end_watches(live.event)
             return
         with self.spans.fan_out(carrier, cid, live.event["message"]["id"]):
-            # Stream has no such fields. From them a client that takes part in the trace knows which span sent the
-            # event to it, and when that span began.
+            # Stream has no such fields. From them a client that takes part in the trace knows which span sent
+            # the event to it, and when that span began.
             self.hub.deliver(replace(live, event={**live.event, **self.spans.event_fields()}), shown)
 
     def _deliver_presence(self, event: dict[str, Any]) -> None:
@@ -341,7 +341,8 @@ class Node:
         """Start or stop the watch of a channel by a websocket on any node of the shard.
 
         The websocket must belong to `user`; None, for a server token, allows any. With `presence` it also
-        follows the presence of the channel's members. Raises ApiError with code 46 if there is no such websocket.
+        follows the presence of the channel's members. Raises ApiError with code 46 if there is no such
+        websocket.
         """
         request = {"connection": connection, "user": user, "cid": cid, "on": on, "presence": presence}
         node_name = connection.partition(".")[0]
@@ -356,7 +357,10 @@ class Node:
             raise connection_not_found(connection)
 
     async def _on_watch_request(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Start or stop a watch by a websocket of this node. The answer says whether the websocket was found."""
+        """Start or stop a watch by a websocket of this node.
+
+        The answer says whether the websocket was found.
+        """
         socket, cid = self.hub.find(request["connection"], request["user"]), request["cid"]
         if socket is None:
             return {"found": False}

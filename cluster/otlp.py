@@ -32,13 +32,13 @@ class OtlpSpans:
         self._identity = {"chat.node": node, "chat.build": build, "chat.region": region}
         resource = Resource.create(
             {
-                # Each node is a service of its own, so Jaeger's dependency graph shows which node sends events to
-                # which.
+                # Each node is a service of its own, so Jaeger's dependency graph shows which node sends
+                # events to which.
                 "service.name": node,
                 "service.namespace": "chat",
                 "service.version": build,
-                # All nodes run on one machine. By this attribute Jaeger recognises that they have the same clock.
-                # Otherwise it adds a clock-skew warning to each `fan out` that ends after `accept`.
+                # All nodes run on one machine. By this attribute Jaeger recognises that they have the same
+                # clock. Otherwise it adds a clock-skew warning to each `fan out` that ends after `accept`.
                 "ip": "127.0.0.1",
                 **self._identity,
             }

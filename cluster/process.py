@@ -27,7 +27,8 @@ CLOSE_TIMEOUT_S = 1
 SEND_BUFFER_BYTES = 65536
 # Interval of the websocket protocol's own pings, by which the server detects clients that are gone.
 PING_EVERY_S = 20.0
-# How long an idle HTTP connection stays open, as at Stream's load balancer: see `client.go` of GetStream/stream-chat-go. Its SDKs rely on that.
+# How long an idle HTTP connection stays open, as at Stream's load balancer: see `client.go` of
+# GetStream/stream-chat-go. Its SDKs rely on that.
 IDLE_S = 60
 
 

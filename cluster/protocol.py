@@ -1,7 +1,7 @@
 """The rules of Stream Chat's protocol that need no network: times, errors, tokens, limits, channel types.
 
-Only the check of tokens reads the clock; all other functions are pure. The rules follow the public behaviour of Stream's
-API, version 1. Where that behaviour is not documented, a comment says so.
+Only the check of tokens reads the clock; all other functions are pure. The rules follow the public behaviour
+of Stream's API, version 1. Where that behaviour is not documented, a comment says so.
 """
 
 import json
@@ -168,8 +168,8 @@ def authenticate(api_key: str | None, token: str | None, secret: str, clock_ahea
 
 @lru_cache(maxsize=4096)
 def _claims(token: str, secret: str, clock_ahead_s: float) -> Mapping[str, Any]:
-    # Cached, because decoding took a seventh of a node's time. So the caller must check whether the token has expired since.
-    # PyJWT takes a third of the time that a command needs to start, and only nodes use it.
+    # Cached, because decoding took a seventh of a node's time. So the caller must check whether the token has
+    # expired since. PyJWT takes a third of the time that a command needs to start, and only nodes use it.
     import jwt
 
     # PyJWT cannot be given a clock, but a negative leeway shifts its clock. With a clock that is ahead,

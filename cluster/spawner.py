@@ -18,7 +18,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn
 
-# If aiohttp is installed, `nats` imports it for a transport that the nodes do not use. That takes a third of the start.
+# If aiohttp is installed, `nats` imports it for a transport that the nodes do not use. That takes a third of
+# the start.
 if __name__ == "__main__":
     sys.modules["aiohttp"] = None  # type: ignore[assignment]  # None makes the import fail, which the stubs omit
     import_module("nats")

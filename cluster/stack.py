@@ -273,7 +273,10 @@ class Stack:
             raise NotHealthy(f"{child.name} was not healthy within {NODE_READY_TIMEOUT_S:.0f} s") from None
 
     async def await_server(self, node: NodeAddress) -> None:
-        """Wait until the nats-server of a node accepts connections. Raises StackError if it ends before that."""
+        """Wait until the nats-server of a node accepts connections.
+
+        Raises StackError if it ends before that.
+        """
         assert self.state is not None
         server = self._servers[node.name]
         while not await accepts_connections(node.host, NATS_PORT):
@@ -400,8 +403,8 @@ def check_free(host: str, port: int) -> None:
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 raise StackError(
-                    f"{host}:{port} is in use; is another cluster running? Stop it with `python -m cluster down`, "
-                    "or use other addresses with --net N"
+                    f"{host}:{port} is in use; is another cluster running? Stop it with `python -m cluster "
+                    "down`, or use other addresses with --net N"
                 ) from None
             raise StackError(f"cannot bind {host}:{port}: {error.strerror}") from None
 

@@ -1,6 +1,7 @@
 """The state directory of a running cluster: its lock, its files, and its removal after a crash.
 
-lock            locked by `up` while it runs, and names its process; the kernel releases the lock however `up` ends
+lock            locked by `up` while it runs, and names its process; the kernel releases the lock however `up`
+                ends
 cluster.json    the processes of the cluster, for cleaning up after a crash
 secret          the API secret, readable by the file's owner only
 control         the unix socket that `status`, `deploy`, `fault` and `down` connect to
@@ -34,7 +35,10 @@ class StateError(Exception):
 
 
 class StateDirectory:
-    """A state directory that is locked by this process. Create it with `claim` and delete it with `remove`."""
+    """A state directory that is locked by this process.
+
+    Create it with `claim` and delete it with `remove`.
+    """
 
     def __init__(self, path: Path, lock: int) -> None:
         self.path = path
@@ -158,8 +162,8 @@ def _try_lock(path: Path) -> int | None:
 def _flock(handle: int) -> bool:
     """Lock the open lock file, and return whether that succeeded.
 
-    A forked child shares the lock until it runs its program. If `up` was killed at that moment, this waits for the end of
-    the child.
+    A forked child shares the lock until it runs its program. If `up` was killed at that moment, this waits
+    for the end of the child.
     """
     give_up_at = time.monotonic() + KILL_TIMEOUT_S
     while True:

@@ -22,8 +22,9 @@ from nats.js.errors import APIError
 from cluster.view import MESSAGES_KEPT
 
 STREAM = "CHAT"
-# The stream keeps the newest events of each subject. Messages and what refers to them have their own subject, so
-# that old ones can be dropped without dropping their channels, and a deletion is never dropped before its message.
+# The stream keeps the newest events of each subject. Messages and what refers to them have their own subject,
+# so that old ones can be dropped without dropping their channels, and a deletion is never dropped before its
+# message.
 MESSAGES_SUBJECT = "chat.messages"
 CHANGES_SUBJECT = "chat.changes"
 LIVE_SUBJECT = "live"
@@ -151,8 +152,9 @@ class Store:
         await stream.add_stream(config)
         # Only the leader of the stream answers this request, so an answer proves that there is one.
         await stream.stream_info(STREAM)
-        # The nats-server of this node may learn only now which server leads the stream, and until then appends would fail. The
-        # leader refuses this one because of its wrong expectation, so nothing is stored.
+        # The nats-server of this node may learn only now which server leads the stream, and until then
+        # appends would fail. The leader refuses this one because of its wrong expectation, so nothing is
+        # stored.
         with suppress(APIError):
             await stream.publish(CHANGES_SUBJECT, stream="another stream")
 

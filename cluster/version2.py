@@ -1,9 +1,9 @@
 """Version 2 of the REST API.
 
 The calls are the same as in version 1, with other JSON shapes. Both versions use the same store, so a message
-that was sent with one can be read with the other. In version 2, the custom fields of a message or reaction are
-under `custom`, unknown fields beside them are dropped, and times in answers are nanoseconds since 1970. A request may
-have such times or those of version 1. The websocket is the same in both versions.
+that was sent with one can be read with the other. In version 2, the custom fields of a message or reaction
+are under `custom`, unknown fields beside them are dropped, and times in answers are nanoseconds since 1970. A
+request may have such times or those of version 1. The websocket is the same in both versions.
 """
 
 from dataclasses import replace

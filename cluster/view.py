@@ -55,7 +55,8 @@ REPLAYED = frozenset(
 PRIVATE = frozenset({"channel.hidden", "channel.visible"})
 # The fields of a message that the view derives from its replies and reactions.
 DERIVED_FIELDS = ("reply_count", "latest_reactions", "reaction_counts", "reaction_scores")
-# The bounds of a page by time: how a message's time compares with the bound, and whether the page starts there.
+# The bounds of a page by time: how a message's time compares with the bound, and whether the page starts
+# there.
 TIME_BOUNDS = {
     "created_at_before": (operator.lt, False),
     "created_at_before_or_equal": (operator.le, False),
@@ -99,7 +100,10 @@ class Channel:
 
 
 class View:
-    """The current state of a shard, built from its stored events. Call `apply` once for each event, in order."""
+    """The current state of a shard, built from its stored events.
+
+    Call `apply` once for each event, in order.
+    """
 
     def __init__(self, messages_kept: int = MESSAGES_KEPT) -> None:
         self.sequence = 0
@@ -261,7 +265,10 @@ class View:
     # Waiting ------------------------------------------------------------------------------------------------
 
     async def wait_for(self, sequence: int) -> None:
-        """Wait until the event with this sequence number has been applied. The caller should set a timeout."""
+        """Wait until the event with this sequence number has been applied.
+
+        The caller should set a timeout.
+        """
         if sequence > self.sequence:
             applied = asyncio.get_running_loop().create_future()
             self._waiting.append((sequence, applied))
@@ -287,7 +294,10 @@ class View:
         return self._joined.get(user, {})
 
     def counts(self) -> dict[str, int]:
-        """Return how many users, channels, messages and files are stored. What was only marked as deleted counts."""
+        """Return how many users, channels, messages and files are stored.
+
+        What was only marked as deleted counts.
+        """
         files = sum(len(channel.files) for channel in self.channels.values())
         return {
             "users": len(self.users),
@@ -445,9 +455,9 @@ def page(
 ) -> list[Document]:
     """Return the messages that a query asks for, oldest first: of the history, or of the thread of `parent_id`.
 
-    `wanted` may name a message id to start from (`id_lt`, `id_lte`, `id_gt` or `id_gte`), and times (TIME_BOUNDS).
-    Without a lower bound, these are the latest `limit` messages. Raises ApiError if the channel has no message
-    with this id.
+    `wanted` may name a message id to start from (`id_lt`, `id_lte`, `id_gt` or `id_gte`), and times
+    (TIME_BOUNDS). Without a lower bound, these are the latest `limit` messages. Raises ApiError if the
+    channel has no message with this id.
     """
     bounds = [(*TIME_BOUNDS[key], parse_rfc3339(wanted[key])) for key in wanted.keys() & TIME_BOUNDS.keys()]
     is_forward = any(starts for _, starts, _ in bounds) or "id_gt" in wanted or "id_gte" in wanted

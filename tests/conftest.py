@@ -1,7 +1,8 @@
 """Selects the quick tests by default, and divides the tests among the workers of xdist.
 
-Property tests draw the same examples each time and have no time limit of their own, so that a change alone decides whether they
-pass. `make properties` tries ten times as many. To draw others: `pytest --hypothesis-profile=default`.
+Property tests draw the same examples each time and have no time limit of their own, so that a change alone
+decides whether they pass. `make properties` tries ten times as many. To draw others:
+`pytest --hypothesis-profile=default`.
 """
 
 import gc
@@ -79,7 +80,10 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
 
 @pytest.fixture
 def rough_promises(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Estimate the times of alerts from few simulated losses. The usual number takes most of the time of `canary config`."""
+    """Estimate the times of alerts from few simulated losses.
+
+    The usual number takes most of the time of `canary config`.
+    """
     monkeypatch.setattr("canary.judge.detector.promise.RUNS", 2)
     monkeypatch.setattr("canary.judge.detector.promise.RUNS_MIN", 2)
 

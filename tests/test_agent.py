@@ -1,4 +1,6 @@
-"""An agent on a chat in memory: what it continues from the previous run, and what it leaves to the next one."""
+"""An agent on a chat in memory: what it continues from the previous run, and what it leaves to the next
+one.
+"""
 
 import dataclasses
 import gc
@@ -332,7 +334,8 @@ def is_delivered(event: Event) -> bool:
 def test_an_agent_with_alerts_starts_although_it_cannot_read_its_journal():
     """As when `canary run` was started by root once, and is now started by its service.
 
-    One agent cannot read the file, another one the folder. They run side by side, because each waits 10 s at its end.
+    One agent cannot read the file, another one the folder. They run side by side, because each waits 10 s at
+    its end.
     """
 
     async def check_agent(journal: Path) -> None:
@@ -600,13 +603,16 @@ def test_alerts_name_the_fleet_and_the_regions_of_the_agent():
     assert origin(make_plan(unexported, Random(1))).trace_view == ""
 
 
-# --- maintenance -------------------------------------------------------------------------------------------------------
+# --- maintenance --------------------------------------------------------------------------------------------
 
 
 def runs_during_maintenance(
     journal: Path, lasted_s: float, *runs_s: float, pause_s: float = 0.0
 ) -> list[list[Event]]:
-    """Run agents one after the other against a faulty node. Maintenance is in effect for the first `lasted_s` seconds."""
+    """Run agents one after the other against a faulty node.
+
+    Maintenance is in effect for the first `lasted_s` seconds.
+    """
     with open_journal(journal, "demo", 0.0) as before:
         window = MaintenanceWindow("w1", BORN_WALL - 60.0, BORN_WALL + lasted_s, (), "new disks")
         store_window(before, window, BORN_WALL)

@@ -79,7 +79,9 @@ def regions(tmp_path: Path) -> Any:
 
 
 def on(path: Path, *words: object, run: Callable[..., Done] = invoke, **options: Any) -> Done:
-    """Run `canary WORDS` with this configuration, and with SECRET in the environment variable that it names."""
+    """Run `canary WORDS` with this configuration, and with SECRET in the environment variable that it
+    names.
+    """
     return run(*words, "--config", path, secret=SECRET, CHAT_SECRET=SECRET, **options)
 
 
@@ -132,7 +134,7 @@ def test_the_detection_times_fit_into_eighty_columns_without_a_break():
     assert flat(shown.get().splitlines()[-1]) == "1% 19 / 33 1309 / 2231" + " 19 / 33" * 4
 
 
-# --- the configuration file -----------------------------------------------------------------------------------
+# --- the configuration file ---------------------------------------------------------------------------------
 
 
 OPTIONAL = """
@@ -150,7 +152,8 @@ why = "backup"
 def test_config_shows_the_times_of_alerts_the_control_target_and_the_next_maintenance_in_utc(regions):
     done = on(regions(text=GOOD + OPTIONAL), "config", "--details")
     shown = flat(done.stdout)
-    # the time for a complete loss: half a period, two more heartbeats, the pause allowance, and the time that counts as silence
+    # the time for a complete loss: half a period, two more heartbeats, the pause allowance, and the time that
+    # counts as silence
     assert "all 1.9 / 2.4 5.9 / 6.4" in shown
     assert all(f"{share} " in shown for share in ("66%", "20%", "5%", "1%"))
     assert "at most one PAGE in 30 d and one SUSPECT in 1 h" in shown
@@ -200,7 +203,10 @@ def test_config_names_the_region_whose_agents_it_counts(regions):
     place = regions(
         (
             'watches = ["us-east"]',
-            'watches = ["us-east"]\ninstances = ["b"]\n[regions.eu]\nwatches = ["us-east"]\ninstances = ["b"]',
+            (
+                'watches = ["us-east"]\ninstances = ["b"]\n[regions.eu]\nwatches = ["us-east"]\n'
+                'instances = ["b"]'
+            ),
         )
     )
     usage = "in a month of 30 days shard users connections messages stored calls us-east"
@@ -357,7 +363,7 @@ def test_the_help_of_each_command_shows_an_example_and_the_exit_codes(command):
     assert codes
 
 
-# --- shards that do not answer or are another service ----------------------------------------------------------------
+# --- shards that do not answer or are another service -------------------------------------------------------
 
 
 async def busy_proxy(stream: trio.SocketStream) -> None:
@@ -468,7 +474,7 @@ def test_a_file_that_is_not_a_journal_is_refused_and_not_changed(regions, tmp_pa
     assert journal.read_bytes() == before
 
 
-# --- journals --------------------------------------------------------------------------------------------------------
+# --- journals -----------------------------------------------------------------------------------------------
 
 
 def test_a_journal_that_cannot_be_written_is_reported_in_one_line(regions, tmp_path):
@@ -479,7 +485,7 @@ def test_a_journal_that_cannot_be_written_is_reported_in_one_line(regions, tmp_p
     assert done.complaints == [f"cannot write the journal {journal}: File exists"]
 
 
-# --- one heartbeat -----------------------------------------------------------------------------------------------
+# --- one heartbeat ------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -535,14 +541,16 @@ def test_a_second_signal_ends_a_run_without_waiting_for_verdicts(regions, tmp_pa
     assert [json.loads(line) for line in (tmp_path / "run.jsonl").read_text().splitlines()]
 
 
-# --- the HTTP endpoint of an agent -----------------------------------------------------------------------------------------
+# --- the HTTP endpoint of an agent --------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 def test_an_agent_whose_shard_is_down_is_healthy_and_ready_and_serves_metrics_of_the_failure(
     regions, tmp_path
 ):
-    """If it were unhealthy, it would be restarted, or no longer scraped, just when its metrics show a failure."""
+    """If it were unhealthy, it would be restarted, or no longer scraped, just when its metrics show a
+    failure.
+    """
     words = ["run", "--json", "--config", regions(), "--journal", tmp_path / "journal.sqlite"]
     environ = {"CHAT_SECRET": SECRET}
     port = free_port()
@@ -628,7 +636,7 @@ def test_a_gate_does_not_warn_if_a_node_runs_the_candidate(capsys, found):
     assert capsys.readouterr().err == ""
 
 
-# --- the gate ------------------------------------------------------------------------------------------------------
+# --- the gate -----------------------------------------------------------------------------------------------
 
 
 def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regions, tmp_path):
@@ -649,7 +657,7 @@ def test_a_report_that_cannot_be_written_does_not_change_the_exit_code(regions):
     assert done.stdout.startswith("INCONCLUSIVE: no heartbeat passed a node that runs x")
 
 
-# --- alert destinations --------------------------------------------------------------------------------------------
+# --- alert destinations -------------------------------------------------------------------------------------
 
 ALERTED = (
     GOOD
@@ -725,7 +733,7 @@ token_env = "TOKEN"
     assert "has no TLS" in done.stderr
 
 
-# --- files of a spot check ---------------------------------------------------------------------------------------
+# --- files of a spot check ----------------------------------------------------------------------------------
 
 
 def test_a_check_refuses_to_write_to_an_existing_journal(regions, tmp_path):

@@ -1,6 +1,8 @@
-"""Tests of the driver checks: a correct driver passes all of them, and a driver with one bug fails the check for it.
+"""Tests of the driver checks: a correct driver passes all of them, and a driver with one bug fails the check
+for it.
 
-The drivers with bugs are the real driver of Stream Chat with one change. They run against a chat in memory, in virtual time.
+The drivers with bugs are the real driver of Stream Chat with one change. They run against a chat in memory,
+in virtual time.
 """
 
 from contextlib import asynccontextmanager, suppress
@@ -215,7 +217,7 @@ async def test_a_fault_of_this_machine_ends_the_checks_and_is_no_failure_of_the_
         await run_check(check, Rig(SHARD, open_driver, network))
 
 
-# --- drivers with one bug ------------------------------------------------------------------------------------------
+# --- drivers with one bug -----------------------------------------------------------------------------------
 
 
 class CorrectDriver:
@@ -250,7 +252,8 @@ class CorrectDriver:
 class ChangedSession:
     """The real session with other receipts or attributes.
 
-    `change` returns the list of receipts to yield instead of each real one. `attributes` replace node, build or connection.
+    `change` returns the list of receipts to yield instead of each real one. `attributes` replace node, build
+    or connection.
     """
 
     def __init__(self, session, change=lambda receipt: [receipt], **attributes) -> None:
@@ -657,7 +660,7 @@ async def test_a_driver_that_cannot_decode_invalid_data_fails_the_check(
     assert "unexpected exception DecodeError" in result.seen
 
 
-# --- the command ---------------------------------------------------------------------------------------------------
+# --- the command --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow

@@ -150,7 +150,7 @@ def test_an_empty_journal_has_nothing_to_report(tmp_path):
     assert done.complaints == ["canary.sqlite: no heartbeat yet"]
 
 
-# --- several journals ------------------------------------------------------------------------------------------------
+# --- several journals ---------------------------------------------------------------------------------------
 
 
 @pytest.fixture

@@ -1,4 +1,7 @@
-"""The selection of planted bugs. `make mutants` checks that their texts fit the code, and that the tests catch them."""
+"""The selection of planted bugs.
+
+`make mutants` checks that their texts fit the code, and that the tests catch them.
+"""
 
 from pathlib import Path
 

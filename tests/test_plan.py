@@ -1,4 +1,6 @@
-"""The plan covers every ordered pair of nodes and keeps the limits of the shards, or is refused with the calculation."""
+"""The plan covers every ordered pair of nodes and keeps the limits of the shards, or is refused with the
+calculation.
+"""
 
 from dataclasses import replace
 from itertools import combinations, pairwise, product
@@ -164,7 +166,8 @@ def test_names_are_refused_only_if_the_chat_would_refuse_the_ids_of_messages():
     fits, long = (config(shard(name), west=(name,), **{name: (name,)}) for name in named.values())
     assert plan(fits, outsiders=True).canaries
     text = (
-        "the names are too long: `stream` accepts message ids of at most 255 letters, and an id contains the names of region, "
+        "the names are too long: `stream` accepts message ids of at most 255 letters, "
+        "and an id contains the names of region, "
         "node (or shard) and instance. Shorten them by {} letters together"
     )
     assert refused(long) == [f"shards.{named[114]}: {text.format(1)}"]
@@ -223,7 +226,7 @@ def test_four_shards_get_their_heartbeats_at_the_same_moments():
     assert moments[0] == moments[1] == moments[2] == moments[3] != moments[4]
 
 
-# --- several agents of one region ---------------------------------------------------------------------------------
+# --- several agents of one region ---------------------------------------------------------------------------
 
 
 def with_instances(of: Config, **instances: tuple[str, ...]) -> Config:
@@ -279,7 +282,7 @@ def test_the_agents_of_a_region_share_the_additional_heartbeats_for_a_suspect_sh
     assert plan(elsewhere).speedups["east"] == 5
 
 
-# --- outsiders ----------------------------------------------------------------------------------------------------
+# --- outsiders ----------------------------------------------------------------------------------------------
 
 
 def test_the_shards_own_region_has_one_outsider_on_every_entry_and_no_route_includes_it():
@@ -314,7 +317,7 @@ def test_a_plan_has_outsiders_by_default():
     assert make_plan(TWO, Random(1)) == plan(TWO, outsiders=True) != plan(TWO)
 
 
-# --- shapes -------------------------------------------------------------------------------------------------------
+# --- shapes -------------------------------------------------------------------------------------------------
 
 CHANNELS = ("canary:heartbeats", "canary:heartbeats-2")
 SENDERS = [CanaryName(f"east-at-east-{node}") for node in range(1, 6)]
@@ -359,7 +362,7 @@ def test_a_heartbeat_of_any_shape_can_be_overtaken_on_its_channel():
         assert overtaken == set(rota)
 
 
-# --- probing ------------------------------------------------------------------------------------------------------
+# --- probing ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,6 @@
-"""The probes get only the users that they need, and routes between all nodes, at a cost that grows with the number of entries."""
+"""The probes get only the users that they need, and routes between all nodes, at a cost that grows with the
+number of entries.
+"""
 
 from dataclasses import replace
 

@@ -19,7 +19,8 @@ ROOT = Path(__file__).parent.parent
 CANARY = list((ROOT / "canary").rglob("*.py"))
 CLUSTER = list((ROOT / "cluster").rglob("*.py"))
 
-# Package -> the packages that it may import. Those in PURE do no input or output. `agent` and `cli` connect the others.
+# Package -> the packages that it may import. Those in PURE do no input or output. `agent` and `cli` connect
+# the others.
 ARROWS = {
     "errors": set(),
     "backoff": set(),
@@ -189,7 +190,10 @@ def part(path: Path) -> str:
 
 
 def statements(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield all statements inside a node, at any depth. `ast.walk` would also visit the expressions, which are ten times as many."""
+    """Yield all statements inside a node, at any depth.
+
+    `ast.walk` would also visit the expressions, which are ten times as many.
+    """
     for block in ("body", "orelse", "handlers", "finalbody", "cases"):
         for child in getattr(node, block, ()):
             yield child
@@ -239,7 +243,9 @@ def own_modules(root: Path) -> dict[str, Path]:
 
 @cache
 def imports(path: Path, root: Path = ROOT) -> list[str]:
-    """Return the modules that a file imports anywhere: also in functions, for type checking, and by a string."""
+    """Return the modules that a file imports anywhere: also in functions, for type checking, and by a
+    string.
+    """
     own = own_modules(root)
     names = []
     for node in outline(path).imports:
@@ -403,7 +409,10 @@ SUITES = {
     "sdk": "sdk",
     "servers": "servers",
 }
-"""Mark -> the folder of all tests with this mark. The Makefile runs each of these suites from its folder alone."""
+"""Mark -> the folder of all tests with this mark.
+
+The Makefile runs each of these suites from its folder alone.
+"""
 
 
 def test_the_long_suites_have_their_folders_for_themselves():
@@ -447,7 +456,9 @@ def installed_files() -> dict[str, str]:
 
 
 def test_no_file_imports_from_a_test_module():
-    """What several tests share has a module of its own, so that a test file can change without breaking others."""
+    """What several tests share has a module of its own, so that a test file can change without breaking
+    others.
+    """
     for path in (ROOT / "tests").rglob("*.py"):
         assert not re.search(r"^ *from tests[\w.]*\.test_\w+ import", path.read_text(), re.MULTILINE), shown(
             path

@@ -1,4 +1,6 @@
-"""The estimate of calls against those that a fleet makes, and the limits of a budget and of a whole application."""
+"""The estimate of calls against those that a fleet makes, and the limits of a budget and of a whole
+application.
+"""
 
 import re
 from collections import Counter
@@ -78,7 +80,9 @@ def test_the_estimate_has_the_tests_of_connecting(lines, every_s, renew_s):
 
 
 def written(place, *options, init=INIT):
-    """Return what `canary init` prints together with the warnings of `canary config`, and the usage of the file."""
+    """Return what `canary init` prints together with the warnings of `canary config`, and the usage of the
+    file.
+    """
     done = invoke(*init, *options, cwd=place, SECRET="s" * 32)
     assert done.code == 0, done.stderr
     shown = invoke("config", "--json", cwd=place, SECRET="s" * 32).json
@@ -124,7 +128,11 @@ def test_init_refuses_a_budget_that_no_period_fits(tmp_path):
 
 def fleet_text(keys):
     shards = "".join(
-        f'[regions.r{at}]\nwatches = ["r{at}"]\n[shards.r{at}]\napi_key = "{key}"\nsecret_env = "SECRET"\nurl = "http://a"\ncanaries = 4\n'
+        (
+            f'[regions.r{at}]\nwatches = ["r{at}"]\n[shards.r{at}]\napi_key = "{key}"\n'
+            'secret_env = "SECRET"\n'
+            'url = "http://a"\ncanaries = 4\n'
+        )
         for at, key in enumerate(keys)
     )
     return f'[heartbeat]\nperiod = "2s"\n{shards}'

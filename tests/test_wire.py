@@ -207,7 +207,7 @@ def test_a_message_nested_too_deep_to_encode_is_not_intact_and_raises_nothing():
     assert wire.due_wall(message, FLEET) == inf
 
 
-# --- the report for other agents -----------------------------------------------------------------------------------
+# --- the report for other agents ----------------------------------------------------------------------------
 
 EARLIER = (
     EarlierSend(1.0, SendAnswer.ACCEPTED, 0.002, 0.035, "us-1", "good-1"),
@@ -374,7 +374,9 @@ def test_long_names_from_another_agent_are_cut():
 
 
 def test_a_version_without_reports_recognises_the_message_as_intact():
-    """The check of commit 5c23049: a digest over all fields of the custom field, in the order of their names."""
+    """The check of commit 5c23049: a digest over all fields of the custom field, in the order of their
+    names.
+    """
     encoded = message(reporting(REPORT))
     body = encoded[wire.FIELD]
     fields = [f"{key}={body[key]}" for key in sorted(body.keys() - {"digest"})]

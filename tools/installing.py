@@ -103,7 +103,8 @@ class GoProgram:
         return Path(module["Dir"])
 
     def _build(self, source: Path, output: Path) -> None:
-        # Inside the module, because `go install module@version` refuses a go.mod with a replace directive (Jaeger's).
+        # Inside the module, because `go install module@version` refuses a go.mod with a replace directive
+        # (Jaeger's).
         linked = f"-s -w -X {self.version_setting}" if self.version_setting else "-s -w"
         flags = [
             "-buildvcs=false",
@@ -201,7 +202,8 @@ class DebianPackage:
 def unpack_packages(packages: Sequence[str], folder: Path) -> Path:
     """Download packages of Debian, unpack them below `folder`, and return the root of their files.
 
-    The system does not change. No root is needed, unless the package lists were never downloaded. Raises InstallError.
+    The system does not change. No root is needed, unless the package lists were never downloaded. Raises
+    InstallError.
     """
     for program in ("apt-get", "dpkg-deb"):
         if shutil.which(program) is None:

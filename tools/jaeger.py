@@ -1,13 +1,15 @@
 #!/usr/bin/env python3
 """Get Jaeger, and run it on loopback.
 
-`get` downloads the official release as `.jaeger/bin/jaeger`, unless a Jaeger is installed. `install` builds that file from the Go module
-instead, and `get` does so if the release cannot be reached. `run` replaces this process with Jaeger, configured by `jaeger.yaml` in
-this folder. `demo` plays an incident into it, and must run with the Python that has canary.
+`get` downloads the official release as `.jaeger/bin/jaeger`, unless a Jaeger is installed. `install` builds
+that file from the Go module instead, and `get` does so if the release cannot be reached. `run` replaces this
+process with Jaeger, configured by `jaeger.yaml` in this folder. `demo` plays an incident into it, and must
+run with the Python that has canary.
 
-Jaeger v2 is released under tags such as v2.12.0, but its module path has no `/v2` suffix. Go therefore knows the same commit
-as v1.75.0. The module does not contain the web pages: a browser gets a placeholder from a build, but the query API is complete.
-Jaeger serves the web pages from the folder that the environment variable JAEGER_UI names.
+Jaeger v2 is released under tags such as v2.12.0, but its module path has no `/v2` suffix. Go therefore knows
+the same commit as v1.75.0. The module does not contain the web pages: a browser gets a placeholder from a
+build, but the query API is complete. Jaeger serves the web pages from the folder that the environment
+variable JAEGER_UI names.
 """
 
 import argparse
@@ -32,7 +34,8 @@ import installing
 from installing import GoProgram, InstallError, check_disk, report
 
 RELEASE = "2.12.0"
-# A cold build of v1.75.0 left 1.3 GB of modules and 1.6 GB of build cache; it took 7 min 40 s on two shared cores.
+# A cold build of v1.75.0 left 1.3 GB of modules and 1.6 GB of build cache; it took 7 min 40 s on two shared
+# cores.
 DISK_FREE_GB_MIN = 5
 SILENCE_MAX_S, START_MAX_S = 20, 60
 
@@ -64,7 +67,8 @@ def install() -> None:
         check_disk(HERE, DISK_FREE_GB_MIN)
         JAEGER.install()
     print(
-        f"jaeger {RELEASE}: {JAEGER.binary} (a build from source has the query API; for web pages set JAEGER_UI)"
+        f"jaeger {RELEASE}: {JAEGER.binary} (a build from source has the query API; "
+        "for web pages set JAEGER_UI)"
     )
 
 
@@ -112,7 +116,10 @@ def _unpack(archive: bytes, name: str) -> None:
 
 
 def run() -> None:
-    """Replace this process with Jaeger. Raises InstallError if it is not installed, or if JAEGER_UI is wrong."""
+    """Replace this process with Jaeger.
+
+    Raises InstallError if it is not installed, or if JAEGER_UI is wrong.
+    """
     os.environ["JAEGER_UI"] = pages = _web_pages()
     if not (binary := _installed()):
         raise InstallError(f"{JAEGER.binary} is missing; build it with `python tools/jaeger.py install`")
@@ -136,7 +143,10 @@ def _web_pages() -> str:
 
 
 def demo() -> None:
-    """Play an incident into Jaeger, and print two links. A Jaeger that this starts runs until Ctrl-C. Raises InstallError."""
+    """Play an incident into Jaeger, and print two links.
+
+    A Jaeger that this starts runs until Ctrl-C. Raises InstallError.
+    """
     canary, journal = [sys.executable, "-m", "canary"], f".rehearsals/{SCENARIO}/journal.sqlite"
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with suppress(KeyboardInterrupt), _running() as own:
@@ -206,10 +216,14 @@ def main() -> int:
     """Run the command line and return the exit code."""
     verbs = {"get": get, "install": install, "run": run, "demo": demo}
     parser = argparse.ArgumentParser(
-        description="Download (get) or build (install) Jaeger, run it on loopback with traces in memory, or play an incident into it.",
-        epilog="These environment variables change the ports: JAEGER_OTLP_HTTP_PORT (4318), JAEGER_OTLP_GRPC_PORT (4317), "
-        "JAEGER_QUERY_PORT (16686) and JAEGER_QUERY_GRPC_PORT (16685). JAEGER_UI names a folder with Jaeger's web pages, and "
-        "JAEGER_RELEASE_URL a mirror of the release's files.",
+        description=(
+            "Download (get) or build (install) Jaeger, run it on loopback with traces in memory, "
+            "or play an incident into it."
+        ),
+        epilog="These environment variables change the ports: JAEGER_OTLP_HTTP_PORT (4318), "
+        "JAEGER_OTLP_GRPC_PORT (4317), "
+        "JAEGER_QUERY_PORT (16686) and JAEGER_QUERY_GRPC_PORT (16685). JAEGER_UI names a folder with "
+        "Jaeger's web pages, and JAEGER_RELEASE_URL a mirror of the release's files.",
     )
     parser.add_argument("verb", choices=verbs)
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Build actionlint and kustomize, which check the files in deploy/ and are not on PyPI.
 
-`path TOOL` builds the tool into `.linters/bin` unless its file exists, and prints the file's path. A build takes about a minute
-on a cold cache.
+`path TOOL` builds the tool into `.linters/bin` unless its file exists, and prints the file's path. A build
+takes about a minute on a cold cache.
 """
 
 import sys

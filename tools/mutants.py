@@ -6,11 +6,11 @@
 
 A MODULE such as `drivers` or `drivers/xmpp` selects all bugs in it.
 
-Each bug is a replacement of text in a copy of the source tree. The text must occur exactly once; otherwise the run
-stops with an error, because a list that no longer fits the code would test nothing. The fast tests of the changed
-module then run until the first failure. A false message must instead be found in a play of the simulation.
-At the end, the tests that failed must pass without a bug. Exit code 0 if the tests catch every bug,
-else 1.
+Each bug is a replacement of text in a copy of the source tree. The text must occur exactly once; otherwise
+the run stops with an error, because a list that no longer fits the code would test nothing. The fast tests of
+the changed module then run until the first failure. A false message must instead be found in a play of the
+simulation. At the end, the tests that failed must pass without a bug. Exit code 0 if the tests catch every
+bug, else 1.
 """
 
 import argparse
@@ -33,13 +33,18 @@ from tools.planted import BUGS, Bug  # noqa: E402 - it needs that path
 
 COPIED = ("canary", "cluster", "docs", "tests", "tools", "scenarios", "pyproject.toml", "regions.toml")
 LEFT_OUT = shutil.ignore_patterns("node_modules")
-"""Not copied. Compiled files are copied: they stay valid, because the copies keep the times of the sources."""
+"""Not copied.
+
+Compiled files are copied: they stay valid, because the copies keep the times of the sources.
+"""
 FAST = "not (bench or catalogue or e2e or sdk or servers or slow)"
 """The tests that `make test` runs too, as a pytest expression."""
 HANGS_S = 600.0
-"""Time limit for the tests of one bug. They never take so long in health, so a run that exceeds it counts as caught.
+"""Time limit for the tests of one bug.
 
-The tests that caught the bugs, which run together without a bug, have no limit."""
+They never take so long in health, so a run that exceeds it counts as caught. The tests that caught the bugs,
+which run together without a bug, have no limit.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +57,10 @@ class Caught:
 
 
 def planted(bug: Bug, source: str) -> str:
-    """Return the source with the bug in it. Raises ValueError if the text to replace does not occur exactly once."""
+    """Return the source with the bug in it.
+
+    Raises ValueError if the text to replace does not occur exactly once.
+    """
     if (count := source.count(bug.old)) != 1:
         raise ValueError(
             f"{bug.name}: {bug.file} contains the text to replace {count} times, not once;"

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Unpack Debian's nats-server into `.venv/bin`, without installing it into the system.
 
-The test cluster stores its messages in it. Nothing happens if `nats-server` is already there, on PATH or installed by Debian's package.
-No root is needed: the package is downloaded and unpacked, and the system does not change.
+The test cluster stores its messages in it. Nothing happens if `nats-server` is already there, on PATH or
+installed by Debian's package. No root is needed: the package is downloaded and unpacked, and the system does
+not change.
 """
 
 import os

@@ -1,7 +1,8 @@
 """The bugs that `tools/mutants.py` plants, each with the tests that must find it.
 
-They are mistakes that a change could really make: a comparison that is wrong at its limit, a forgotten reset, a wrong unit, a guard that
-is gone. When a change moves the text of a bug, adapt the bug; when it removes what the bug breaks, remove the bug.
+They are mistakes that a change could really make: a comparison that is wrong at its limit, a forgotten reset,
+a wrong unit, a guard that is gone. When a change moves the text of a bug, adapt the bug; when it removes what
+the bug breaks, remove the bug.
 """
 
 from dataclasses import dataclass
@@ -422,7 +423,10 @@ TESTS = {
         SIMULATION,
     ),
 }
-"""The tests of modules that have no test file of the same name, or need more than that. The fastest come first."""
+"""The tests of modules that have no test file of the same name, or need more than that.
+
+The fastest come first.
+"""
 
 
 def matching_tests(module: str) -> tuple[str, ...]:

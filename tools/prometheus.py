@@ -1,17 +1,19 @@
 #!/usr/bin/env python3
 """Put two Prometheus servers and Alertmanager into `.prometheus/`, without installing them into the system.
 
-`path TOOL` puts a tool into `.prometheus/bin` unless it is there, and prints its path. `install` does so for all tools. `run TOOL ...`
-replaces this process with the tool. No root is needed, and the system does not change.
+`path TOOL` puts a tool into `.prometheus/bin` unless it is there, and prints its path. `install` does so for
+all tools. `run TOOL ...` replaces this process with the tool. No root is needed, and the system does not
+change.
 
-`prometheus`, `promtool`, `prometheus-alertmanager` and `amtool` are unpacked from Debian's packages. Debian's Prometheus cannot
-receive pushed metrics, so `prometheus-3` is built from the Go module of a newer release. The module does not contain the web pages,
-but the API is complete. Targets can come only from its configuration, from files and over HTTP, because the clients of clouds
-would double the build.
+`prometheus`, `promtool`, `prometheus-alertmanager` and `amtool` are unpacked from Debian's packages. Debian's
+Prometheus cannot receive pushed metrics, so `prometheus-3` is built from the Go module of a newer release.
+The module does not contain the web pages, but the API is complete. Targets can come only from its
+configuration, from files and over HTTP, because the clients of clouds would double the build.
 
-Debian's Alertmanager reads its templates from a system folder whose path is compiled into the program. That folder exists only
-where the package is installed. `install` therefore replaces the path in its copy with one of the same length that leads to file
-descriptor 9. A shell script of two lines opens the unpacked templates on that descriptor and starts the program.
+Debian's Alertmanager reads its templates from a system folder whose path is compiled into the program. That
+folder exists only where the package is installed. `install` therefore replaces the path in its copy with one
+of the same length that leads to file descriptor 9. A shell script of two lines opens the unpacked templates
+on that descriptor and starts the program.
 """
 
 import argparse
@@ -91,7 +93,8 @@ def _redirect_templates(root: Path) -> None:
         return  # this build contains its templates
     shutil.rmtree(kept, ignore_errors=True)
     shutil.copytree(root / TEMPLATES, kept / "templates")
-    # Extra leading slashes do not change the path. They keep its length, so that nothing in the program moves.
+    # Extra leading slashes do not change the path. They keep its length, so that nothing in the program
+    # moves.
     program.write_bytes(text.replace(compiled_in.encode(), redirected.rjust(len(compiled_in), "/").encode()))
     program.replace(kept / "program")
     beside = '"$(dirname "$(readlink -f "$0")")/../alertmanager'

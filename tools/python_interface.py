@@ -14,9 +14,9 @@ INTERFACE: dict[str, dict[str, str]] = {
     "Write a driver": {
         "canary.capabilities": "Capabilities Acceptance Repeat Limits Option InitialChannel Support",
         "canary.drivers": (
-            "Driver Session DirectSession HeartbeatSearch QuickLookup FurtherUsers Accepted Receipt Found DriverError AttachError Unreachable "
-            "Unauthorized WrongProtocol SessionEnded SendRefused SenderRefused SendUnanswered LookFailed "
-            "LookForbidden LookImpossible OwnFault"
+            "Driver Session DirectSession HeartbeatSearch QuickLookup FurtherUsers Accepted Receipt Found "
+            "DriverError AttachError Unreachable Unauthorized WrongProtocol SessionEnded SendRefused "
+            "SenderRefused SendUnanswered LookFailed LookForbidden LookImpossible OwnFault"
         ),
         "canary.drivers.calls": "Calls",
         "canary.drivers.channels": "channel_of by_channel",
@@ -26,9 +26,10 @@ INTERFACE: dict[str, dict[str, str]] = {
         "canary.drivers.network": "Network Sockets",
         "canary.drivers.own_fault": "own_fault",
         "canary.drivers.probes": (
-            "ProbeDriver ProbeSession RatedProbes HeartbeatRemoval Performed Signal Notice FunctionOff HookRequest HookAnswer Action LogIn "
-            "ListChannels ReadHistory Search Post PostDirect OnMessage Edit Delete React Reply MarkRead StartTyping StopTyping Appear "
-            "Disappear CreateChannel DeleteChannel AddMember RemoveMember Join Upload Download DeleteFile EnablePush DisablePush"
+            "ProbeDriver ProbeSession RatedProbes HeartbeatRemoval Performed Signal Notice FunctionOff "
+            "HookRequest HookAnswer Action LogIn ListChannels ReadHistory Search Post PostDirect OnMessage "
+            "Edit Delete React Reply MarkRead StartTyping StopTyping Appear Disappear CreateChannel "
+            "DeleteChannel AddMember RemoveMember Join Upload Download DeleteFile EnablePush DisablePush"
         ),
         "canary.drivers.silence": "SessionSilent report_silence",
         "canary.drivers.tags": "encode_text recognise_text",

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Install the servers that the driver tests run: chat servers, realtime libraries, load balancers and DNS.
 
-`install NAME ...` or `install all` installs each server with what it needs, unless it is installed already. Debian packages go
-into the system, which needs root or sudo without a password; everything else goes into `.servers/`. This file holds versions and
-checksums. The servers' configuration is in `tests/servers/`.
+`install NAME ...` or `install all` installs each server with what it needs, unless it is installed already.
+Debian packages go into the system, which needs root or sudo without a password; everything else goes into
+`.servers/`. This file holds versions and checksums. The servers' configuration is in `tests/servers/`.
 """
 
 import os
@@ -80,7 +80,9 @@ SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackage
     "dotnet": (CondaPackages(PLACE / "dotnet", ("dotnet-sdk=10.0.100", "dotnet-aspnetcore=10.0.0")),),
 }
 LARGE = ("rabbitmq", "dotnet", "dendrite", "dnsmasq", "open-webui")
-"""The servers that `all` includes only with `CANARY_SERVERS=full`, because the usual tests do not use them."""
+"""The servers that `all` includes only with `CANARY_SERVERS=full`, because the usual tests do not use
+them.
+"""
 
 
 def install(server: str) -> None:

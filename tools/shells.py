@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Install Debian's fish and zsh, in which completion is tested, unless they are on PATH. Needs root, or sudo without a password."""
+"""Install Debian's fish and zsh, in which completion is tested, unless they are on PATH.
+
+Needs root, or sudo without a password.
+"""
 
 import sys
 

@@ -29,24 +29,26 @@ def check(
     journal: str | os.PathLike[str] | None = None,
     only: Sequence[str] = (),
 ) -> Summary:
-    """Send a few heartbeats on every route, probe the configured functions, and return the result. A chat that fails is a result and raises nothing.
+    """Send a few heartbeats on every route, probe the configured functions, and return the result.
 
-    The call takes some seconds and works in any thread. Under trio use `check_async`; under asyncio use
-    `await asyncio.to_thread(check)`. It exports no traces. Warnings go to the logger `canary`.
+    A chat that fails is a result and raises nothing. The call takes some seconds and works in any thread.
+    Under trio use `check_async`; under asyncio use `await asyncio.to_thread(check)`. It exports no traces.
+    Warnings go to the logger `canary`.
 
     Args:
         config: the path of a configuration file, or the result of `canary.config.parse`.
         regions: the regions from which to check; empty means all.
         shards: the shards to check; empty means all.
         heartbeats: how many each sender sends. Default: 2, or as many as the latency limits need.
-        max_p50_s: the highest median latency to accept on each shard, in seconds. Above it, the health is `SLOW`.
-        max_p95_s: the same for 95 % of the deliveries.
+        max_p50_s: the highest median latency to accept on each shard, in seconds. Above it, the health is
+        `SLOW`. max_p95_s: the same for 95 % of the deliveries.
         max_p99_s: the same for 99 %.
         journal: a new file in which to keep the results, for `canary trace --journal`.
         only: the functions to probe; empty means all that the shards list, and `["text"]` none.
 
     Raises:
-        UserError: if the configuration is wrong, the chat rejects the credentials, forbids the reads or has switched off a
+        UserError: if the configuration is wrong, the chat rejects the credentials, forbids the reads or has
+        switched off a
             function, or `journal` exists.
         ValueError: if `heartbeats` or a limit is not above zero.
     """

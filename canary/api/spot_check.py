@@ -1,4 +1,7 @@
-"""Plans and runs a spot check. `canary.api.check` and the commands `check` and `init` use it; `gate` uses some of its functions."""
+"""Plans and runs a spot check.
+
+`canary.api.check` and the commands `check` and `init` use it; `gate` uses some of its functions.
+"""
 
 import errno
 from collections.abc import AsyncIterable, Callable, Sequence
@@ -25,7 +28,10 @@ from canary.plan import Plan, make_plan, shape_of, spot_check
 from canary.probe_plan import ProbeGroup
 
 CHECK_BEATS = 2
-"""Heartbeats of each sender in a spot check. Two, because the first may be slow only because a cache is cold."""
+"""Heartbeats of each sender in a spot check.
+
+Two, because the first may be slow only because a cache is cold.
+"""
 
 CHANNELS_S = 12.0
 """The longest time that a check spends on reaching all channels of a shard."""
@@ -35,13 +41,19 @@ REPEATS_MAX = 8
 
 
 class ReadForbidden(UserError):
-    """Raised when the chat does not permit the canaries to read its history or replay. The text names the remedy."""
+    """Raised when the chat does not permit the canaries to read its history or replay.
+
+    The text names the remedy.
+    """
 
     exit_code = 2
 
 
 class FunctionSwitchedOff(UserError):
-    """Raised when the chat has switched off a function that the configuration lists. The text names the remedy."""
+    """Raised when the chat has switched off a function that the configuration lists.
+
+    The text names the remedy.
+    """
 
     exit_code = 2
 
@@ -71,9 +83,9 @@ def _beats_for_channels(plan: Plan, shard: str) -> int:
 def plan_check(
     config: Config, regions: tuple[str, ...], shards: tuple[str, ...], only: tuple[str, ...]
 ) -> Plan:
-    """Return the plan that checks these shards from these regions, and probes the functions in `only`. Empty means all.
+    """Return the plan that checks these shards from these regions, and probes the functions in `only`.
 
-    Raises ConfigError if the configuration lacks one of the names.
+    Empty means all. Raises ConfigError if the configuration lacks one of the names.
     """
     plan = make_plan(spot_check(config, regions, shards, only), Random(), regions)
     return plan if only else without_used_listener(plan)
@@ -82,7 +94,8 @@ def plan_check(
 def without_used_listener(plan: Plan) -> Plan:
     """Return the plan of a spot check or gate, which leaves out push and webhooks if their address `[probes] listen` is in use.
 
-    A running agent has the address then, and probes them. They are marked as not quick, so that the result names them as not checked.
+    A running agent has the address then, and probes them. They are marked as not quick, so that the result
+    names them as not checked.
     """
 
     def needs_listener(group: ProbeGroup) -> bool:
@@ -107,7 +120,10 @@ def _is_in_use(address: str) -> bool:
 
 
 def require_new(path: Path, command: str) -> Path:
-    """Return `path`. Raise JournalError if it exists, because the run could resolve the open incident of an agent."""
+    """Return `path`.
+
+    Raise JournalError if it exists, because the run could resolve the open incident of an agent.
+    """
     if path.exists():
         raise JournalError(f"{path} exists already; a {command} needs a journal of its own: name a new file")
     return path
@@ -137,10 +153,12 @@ class SpotCheck:
     ) -> dict[CanaryName, str]:
         """Send the heartbeats, and return the canaries that have no session at the end, each with the reason.
 
-        All events are put into `events`, so the caller has them also if it cancels the call. `say` gets the agent's own problems.
+        All events are put into `events`, so the caller has them also if it cancels the call. `say` gets the
+        agent's own problems.
 
-        Each quick function is probed once through each node. A further call within its period repeats the last result instead, to
-        keep the limits of the chat. If a rollout of pods has disturbed the check, it begins again, with new heartbeats and `events`.
+        Each quick function is probed once through each node. A further call within its period repeats the
+        last result instead, to keep the limits of the chat. If a rollout of pods has disturbed the check, it
+        begins again, with new heartbeats and `events`.
         """
         quick = [group for group in self.plan.probes if group.function.quick]
         recent = [self._recent(group) for group in quick]
@@ -197,8 +215,9 @@ class SpotCheck:
     ) -> Summary:
         """Return the result of the events of `send`. `troubles` is its result, or None if it was cancelled.
 
-        The next step names a trace by the URL template `view`, or else in `journal`. If nothing has failed, raises ReadForbidden
-        if the chat has never permitted a read, and FunctionSwitchedOff if it has switched off a function.
+        The next step names a trace by the URL template `view`, or else in `journal`. If nothing has failed,
+        raises ReadForbidden if the chat has never permitted a read, and FunctionSwitchedOff if it has
+        switched off a function.
         """
         result = judge_spot_check(events, troubles, self.limits, self.plan.probes)
         if result.forbidden and result.health is not Health.FAILING:

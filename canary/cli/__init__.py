@@ -64,8 +64,8 @@ def cli() -> None:
 def _open_closed_streams() -> None:
     """Connect standard input, output and error to /dev/null if the parent process has closed them.
 
-    Python sets a closed stream to None. The next file that is opened, such as the journal, would get its number, and
-    then also all that a library or a child process prints.
+    Python sets a closed stream to None. The next file that is opened, such as the journal, would get its
+    number, and then also all that a library or a child process prints.
     """
     for descriptor, name in enumerate(("stdin", "stdout", "stderr")):
         if getattr(sys, name) is None:

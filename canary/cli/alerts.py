@@ -19,8 +19,8 @@ def alerts(**options: Any) -> None:
 
     The test alert really pages, so warn the person on call first.
 
-    Exit codes: 0 all destinations accepted the test alert, or were listed; 1 at least one refused; 2 configuration
-    error, or no destination configured.
+    Exit codes: 0 all destinations accepted the test alert, or were listed; 1 at least one refused; 2
+    configuration error, or no destination configured.
 
     \b
     canary alerts                             list the destinations, send nothing

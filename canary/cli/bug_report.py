@@ -1,7 +1,7 @@
 """Reports a bug that ends a command: first the innermost error, then the calls that led to it.
 
-Python's own traceback of nested exception groups has over a hundred lines, and leaves out the errors below a depth of ten. It also
-prints the text of each exception, which may contain a token.
+Python's own traceback of nested exception groups has over a hundred lines, and leaves out the errors below a
+depth of ten. It also prints the text of each exception, which may contain a token.
 """
 
 import os
@@ -15,14 +15,20 @@ import canary
 from canary.errors import UserError, bug_text, innermost_errors
 
 BUG_EXIT_CODE = 70
-"""EX_SOFTWARE of sysexits.h. Python's own code for an exception is 1, which means here that the chat or a new build fails."""
+"""EX_SOFTWARE of sysexits.h.
+
+Python's own code for an exception is 1, which means here that the chat or a new build fails.
+"""
 
 CALLS_MAX, OTHER_ERRORS_MAX = 12, 4
 """A report shows at most so many calls, and so many errors besides the first."""
 
 
 def print_bug_report(error: BaseException) -> None:
-    """Print the report to standard error. With the variable CANARY_TRACEBACK=1, Python's traceback of the bug follows."""
+    """Print the report to standard error.
+
+    With the variable CANARY_TRACEBACK=1, Python's traceback of the bug follows.
+    """
     # Ctrl-C and errors for the user may be in one group with the bug.
     errors = sorted(innermost_errors(error), key=_is_expected)
     lines = [

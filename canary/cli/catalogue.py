@@ -33,9 +33,9 @@ async def play_all(
 ) -> CatalogueScore:
     """Play each fault of the catalogue `repeat` times on local clusters, show the progress on standard error, and return the score.
 
-    `work` is an empty directory for the journals and the clusters' logs. The same `seed` gives the same send times. Each region
-    of each cluster has a network of its own, from 127.(net+1).0.0/16 on, so concurrent calls need different networks. Raises
-    ClusterError if a cluster cannot be started or stops.
+    `work` is an empty directory for the journals and the clusters' logs. The same `seed` gives the same send
+    times. Each region of each cluster has a network of its own, from 127.(net+1).0.0/16 on, so concurrent
+    calls need different networks. Raises ClusterError if a cluster cannot be started or stops.
     """
     began_at = trio.current_time()
     async with _progress_display(len(catalogue.faults) * repeat) as display:
@@ -64,7 +64,7 @@ def _views(work: Path, offset_s: float) -> list[View]:
     return [write_events]
 
 
-# --- while it is played --------------------------------------------------------------------------------------------
+# --- while it is played -------------------------------------------------------------------------------------
 
 
 class _ProgressDisplay:
@@ -144,7 +144,7 @@ async def _refresh(live: Live) -> None:
         await trio.sleep(FRAME_S)
 
 
-# --- at the end ----------------------------------------------------------------------------------------------------
+# --- at the end ---------------------------------------------------------------------------------------------
 
 
 def print_faults(catalogue: Catalogue) -> None:
@@ -172,8 +172,8 @@ def print_catalogue_score(score: CatalogueScore, work: Path) -> None:
     console.print(_matrix_table(score))
     plural = "" if len(score.plays) == 1 else "s"
     console.print(
-        f"\n{len(score.plays)} fault{plural} played in {score.took_s:.0f} s; {score.healthy_s:.0f} s without an active fault; "
-        f"{score.false_pages} false pages"
+        f"\n{len(score.plays)} fault{plural} played in {score.took_s:.0f} s; "
+        f"{score.healthy_s:.0f} s without an active fault; {score.false_pages} false pages"
     )
     print_result(console, score.failures, _journal(score.plays, work), score.inconclusive)
 
@@ -187,9 +187,9 @@ def print_result(
 ) -> None:
     """Print the result of `canary rehearse`: each text in `failures`, or a success message if there is none.
 
-    In both cases, the last line is a command that lists the incidents in the journal files `journal` and `others`.
-    `inconclusive` is empty, or a reason why the failures may not be canary's fault, for example that this machine was
-    too busy.
+    In both cases, the last line is a command that lists the incidents in the journal files `journal` and
+    `others`. `inconclusive` is empty, or a reason why the failures may not be canary's fault, for example
+    that this machine was too busy.
     """
     mark, style = ("not measured", "yellow") if inconclusive else ("NOT AS EXPECTED", "red")
     for failure in failures:

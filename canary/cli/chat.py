@@ -1,7 +1,7 @@
 """Describes one chat service without a configuration file: from command-line options, or from answers on a terminal.
 
-`configuration_text` makes a configuration from the description. So `canary init`, which stores it, and `canary check URL`,
-which does not, follow the same rules as a file.
+`configuration_text` makes a configuration from the description. So `canary init`, which stores it, and
+`canary check URL`, which does not, follow the same rules as a file.
 """
 
 import json
@@ -79,7 +79,10 @@ class Chat:
     secret_file: str = ""
     """The file that contains the secret, as seen from the configuration file."""
     secret: Secret | None = None
-    """The secret itself, if it was typed or read from a pipe. `secret_file` is then a file that need not exist."""
+    """The secret itself, if it was typed or read from a pipe.
+
+    `secret_file` is then a file that need not exist.
+    """
     draft: Draft | None = None
     """The answers to the questions of a driver that has a `Guide`. None stands for the usual answers."""
     answers: Mapping[str, str] = field(default_factory=dict)
@@ -123,13 +126,15 @@ def chat_from_options(
     secret_place: str = "the prompt",
     recognise: Callable[[Chat], Chat] | None = None,
 ) -> Chat:
-    """Return the chat service that these command-line options describe. On a terminal, ask for what is missing.
+    """Return the chat service that these command-line options describe.
 
-    `settings` are options of the chat's driver, such as `domain=example.com`. If the secret is typed or comes from a
-    pipe, `Chat.secret_file` becomes `secret_place`, the file in which the caller will store it. Raises click.UsageError
-    or ConfigError if an option is not valid.
+    On a terminal, ask for what is missing. `settings` are options of the chat's driver, such as
+    `domain=example.com`. If the secret is typed or comes from a pipe, `Chat.secret_file` becomes
+    `secret_place`, the file in which the caller will store it. Raises click.UsageError or ConfigError if an
+    option is not valid.
 
-    `recognise` adds what the server's greeting shows. Without it, a driver that needs a description is an error.
+    `recognise` adds what the server's greeting shows. Without it, a driver that needs a description is an
+    error.
     """
     if secret_env and secret_file:
         raise click.UsageError("give either --secret-env or --secret-file, not both")
@@ -215,7 +220,7 @@ def likely_driver(urls: Sequence[str]) -> str:
     return DEFAULT_DRIVER
 
 
-# --- questions -----------------------------------------------------------------------------------------------------
+# --- questions ----------------------------------------------------------------------------------------------
 
 
 def ask(
@@ -299,7 +304,10 @@ def _likely_value(option: Option, urls: Sequence[str]) -> str:
 
 
 def capabilities(driver: str) -> Capabilities:
-    """Return the capabilities of the driver with this name. Raises ConfigError if it does not exist or cannot be loaded."""
+    """Return the capabilities of the driver with this name.
+
+    Raises ConfigError if it does not exist or cannot be loaded.
+    """
     drivers = Drivers()
     try:
         return drivers[driver]
@@ -311,7 +319,7 @@ def capabilities(driver: str) -> Capabilities:
     raise ConfigError([Problem("--driver", None, problem)])
 
 
-# --- the configuration ---------------------------------------------------------------------------------------------
+# --- the configuration --------------------------------------------------------------------------------------
 
 MORE_LOOKUPS = """
 # One in so many heartbeats is looked up in the history.
@@ -347,8 +355,9 @@ port_fallback = true
 def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | None = None) -> str:
     """Return the text of a configuration file (TOML) for this chat service.
 
-    `chat` must contain the URLs, the driver, and the settings that this driver requires. `more` are further lines of the
-    shard's table, and `periods` replace the usual ones. Raises ConfigError if the driver does not exist, and click.UsageError if two chat servers have the same name.
+    `chat` must contain the URLs, the driver, and the settings that this driver requires. `more` are further
+    lines of the shard's table, and `periods` replace the usual ones. Raises ConfigError if the driver does
+    not exist, and click.UsageError if two chat servers have the same name.
     """
     driver = capabilities(chat.driver)
     nodes = {name: url for name, url, _ in map(split_node, chat.urls, range(1, len(chat.urls) + 1))}
@@ -412,7 +421,10 @@ def function_lines(names: Sequence[str]) -> list[str]:
 
 
 def _drafted_keys(chat: Chat, driver: Capabilities) -> dict[str, list[DraftKey]]:
-    """Return the keys of the chat's description by table. Those of the shard itself are under the empty name."""
+    """Return the keys of the chat's description by table.
+
+    Those of the shard itself are under the empty name.
+    """
     tables: dict[str, list[DraftKey]] = {}
     if driver.guide is not None:
         draft = chat.draft or _usual_draft(chat, driver.guide)
@@ -467,15 +479,16 @@ def _key(name: str) -> str:
 
 
 def _quoted(text: str) -> str:
-    # JSON's form is valid in TOML, except for DEL. A configuration replaces `${NAME}` by an environment variable.
+    # JSON's form is valid in TOML, except for DEL. A configuration replaces `${NAME}` by an environment
+    # variable.
     return json.dumps(text.replace("${", "$${"), ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
 def split_node(text: str, number: int) -> tuple[str, str, bool]:
     """Split an argument `NAME=URL` into the name and the URL.
 
-    Returns the name, the URL, and whether the argument contains a name. If it does not, the name is made from `number`,
-    such as `node-3`.
+    Returns the name, the URL, and whether the argument contains a name. If it does not, the name is made from
+    `number`, such as `node-3`.
     """
     name, equals, url = text.partition("=")
     return (name, url, True) if equals and "/" not in name else (f"node-{number}", text, False)
@@ -484,8 +497,8 @@ def split_node(text: str, number: int) -> tuple[str, str, bool]:
 def parse_chat(chat: Chat, text: str, folder: Path) -> Config:
     """Parse the configuration file `text`, which `configuration_text` has made for `chat`, and return a `Config`.
 
-    Paths in the text are relative to `folder`. Raises ConfigError if a value is not valid. Its message names the
-    command-line option with which the user gave this value, such as `--driver`.
+    Paths in the text are relative to `folder`. Raises ConfigError if a value is not valid. Its message names
+    the command-line option with which the user gave this value, such as `--driver`.
     """
 
     read_file = file_reader(folder)

@@ -33,7 +33,10 @@ from canary.cli.writing import WritingCommand
     "--heartbeats",
     type=click.IntRange(min=1),
     metavar="N",
-    help="Heartbeats that each sender sends. Default: 2, or more if the `channels` of a shard, --max-p95 and similar options need that.",
+    help=(
+        "Heartbeats that each sender sends. Default: 2, or more if the `channels` of a shard, "
+        "--max-p95 and similar options need that."
+    ),
 )
 @click.option(
     "--max-p50", metavar="DURATION", callback=parse_duration, help="Highest median latency to accept."
@@ -50,7 +53,10 @@ from canary.cli.writing import WritingCommand
 @click.option(
     "--watch",
     is_flag=True,
-    help="Repeat the check until Ctrl-C, and show the results in one table. The exit code is that of the worst check.",
+    help=(
+        "Repeat the check until Ctrl-C, and show the results in one table. "
+        "The exit code is that of the worst check."
+    ),
 )
 @click.option(
     "--frames",
@@ -61,7 +67,10 @@ from canary.cli.writing import WritingCommand
 @click.option(
     "--trial",
     is_flag=True,
-    help="Instead of the check, try a description as `canary init` does, and print the lines that it lacks. Exit code 1 if there are any.",
+    help=(
+        "Instead of the check, try a description as `canary init` does, and print the lines that it lacks. "
+        "Exit code 1 if there are any."
+    ),
 )
 @chat_options
 @click.option(
@@ -91,8 +100,8 @@ def check(**options: Any) -> None:
 
     Ctrl-C ends the check and prints what is known by then.
 
-    Exit codes: 0 healthy, 1 failing, 2 configuration error, 3 inconclusive, 4 slow: nothing failed, but a latency is above
-    --max-p50, --max-p95 or --max-p99. 130 ended by Ctrl-C or SIGTERM.
+    Exit codes: 0 healthy, 1 failing, 2 configuration error, 3 inconclusive, 4 slow: nothing failed, but a
+    latency is above --max-p50, --max-p95 or --max-p99. 130 ended by Ctrl-C or SIGTERM.
 
     \b
     canary check                            from every region, all shards

@@ -1,7 +1,7 @@
 """`canary completion`: shell completion of commands, options, and names from the configuration and the journal.
 
-A configuration or journal that cannot be read completes to nothing and causes no error, because the shell would print that
-error into the user's command line.
+A configuration or journal that cannot be read completes to nothing and causes no error, because the shell
+would print that error into the user's command line.
 """
 
 from pathlib import Path

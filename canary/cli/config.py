@@ -14,7 +14,10 @@ from canary.recipes import RECIPES
     "--details",
     "with_details",
     is_flag=True,
-    help="Also show the load against the chat's limits, the usage in a month, and the time until an alarm for each share of lost messages.",
+    help=(
+        "Also show the load against the chat's limits, the usage in a month, "
+        "and the time until an alarm for each share of lost messages."
+    ),
 )
 @click.option(
     "--example",

@@ -26,8 +26,9 @@ def load_plan(
 ) -> Plan:
     """Read a configuration file and return its plan. If it has errors, print them and exit with code 2.
 
-    Empty `regions` mean all. The same `seed` gives the same send times. `alter` changes the configuration before the plan is
-    made. `instance` names the agent if its regions have several, and is empty for the first. For `alerts` see `load_config`.
+    Empty `regions` mean all. The same `seed` gives the same send times. `alter` changes the configuration
+    before the plan is made. `instance` names the agent if its regions have several, and is empty for the
+    first. For `alerts` see `load_config`.
     """
     with exit_on_error(config_path):
         config = alter(load_config(config_path, alerts=alerts))
@@ -44,8 +45,8 @@ def load_agent_settings(config_path: str) -> tuple[OwnHealth, Metrics]:
 def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | None]:
     """Return the URLs of a configuration's agents, and TLS settings that trust the certificate of its web configuration, if any.
 
-    The URLs are those in `[agent] peers`, or else that of `[metrics] listen`, or else none. If the file has errors, print them and
-    exit with code 2.
+    The URLs are those in `[agent] peers`, or else that of `[metrics] listen`, or else none. If the file has
+    errors, print them and exit with code 2.
     """
     from canary.outputs.web.web_config import (
         served_certificate,  # here because only `canary status` needs it

@@ -58,7 +58,8 @@ def format_json(value: Any) -> bytes:
 def output_console() -> Console:
     """Return a console for printing tables to standard output.
 
-    In a pipe or a file, lines are neither wrapped nor cut off, because a reader there cannot widen the window.
+    In a pipe or a file, lines are neither wrapped nor cut off, because a reader there cannot widen the
+    window.
     """
     console = TextConsole()
     if not console.is_terminal:
@@ -67,14 +68,18 @@ def output_console() -> Console:
 
 
 def can_redraw() -> bool:
-    """Return True if standard output is a terminal that can replace what it shows. One with `TERM=dumb` only adds lines."""
+    """Return True if standard output is a terminal that can replace what it shows.
+
+    One with `TERM=dumb` only adds lines.
+    """
     return sys.stdout.isatty() and not Console().is_dumb_terminal
 
 
 def trace_command(journal: Path, *others: Path) -> str:
-    """Return the beginning of a command that shows a trace from one or more journal files. The id of the trace must follow.
+    """Return the beginning of a command that shows a trace from one or more journal files.
 
-    The result is `canary trace` for the default file, and otherwise, for example, `canary trace --journal old.sqlite`.
+    The id of the trace must follow. The result is `canary trace` for the default file, and otherwise, for
+    example, `canary trace --journal old.sqlite`.
     """
     return f"canary trace{journal_words(journal, *others)}"
 
@@ -89,7 +94,7 @@ def journal_words(*journals: Path) -> str:
     return "".join(f" --journal {quote(str(path))}" for path in journals)
 
 
-# --- errors --------------------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------
 
 
 class ErrorExit(SystemExit):
@@ -109,8 +114,8 @@ def exit_with(error: str) -> NoReturn:
 def run_main(main: Callable[[], Awaitable[T]]) -> T:
     """Run the async function `main` with trio and return its result.
 
-    If it raises a UserError, print the error and exit: with code 2 if the user can correct the error, else with code 3.
-    After Ctrl-C, exit with code 130.
+    If it raises a UserError, print the error and exit: with code 2 if the user can correct the error, else
+    with code 3. After Ctrl-C, exit with code 130.
     """
     import trio  # here because the commands that only read the journal do not need it
 
@@ -126,8 +131,8 @@ KNOWN_ERRORS = (UserError, KeyboardInterrupt)
 def exit_on_error(config_path: str = "") -> Iterator[None]:
     """Run the `with` block. If it raises a UserError, print the error and exit.
 
-    The exit code is 2 if the user can correct the error, and 3 if not. After Ctrl-C, it is 130. Any other exception is
-    a bug, and passes. `config_path` is printed before each configuration error.
+    The exit code is 2 if the user can correct the error, and 3 if not. After Ctrl-C, it is 130. Any other
+    exception is a bug, and passes. `config_path` is printed before each configuration error.
     """
     try:
         yield
@@ -143,8 +148,8 @@ def exit_on_error(config_path: str = "") -> Iterator[None]:
 def _print_and_exit(errors: Sequence[BaseException], config_path: str) -> NoReturn:
     """Print the errors to standard error, each text only once, and exit.
 
-    The exit code is 130 after Ctrl-C, 2 if the user can correct one of the errors, and else 3. `config_path` is printed
-    before each configuration error.
+    The exit code is 130 after Ctrl-C, 2 if the user can correct one of the errors, and else 3. `config_path`
+    is printed before each configuration error.
     """
     texts = list(dict.fromkeys(text for error in errors for text in _texts(error, config_path)))
     for text in texts:

@@ -1,4 +1,7 @@
-"""Declares the options and the help of `canary driver-check`. `canary.cli.actions.driver_check` is what it does."""
+"""Declares the options and the help of `canary driver-check`.
+
+`canary.cli.actions.driver_check` is what it does.
+"""
 
 from typing import Any
 
@@ -73,8 +76,8 @@ def driver_check(**options: Any) -> None:
     declares. The server must be healthy, because a check cannot distinguish a fault of the server from one of
     the driver.
 
-    Exit codes: 0 no check failed, 1 at least one failed, 2 usage or configuration error or wrong secret, 3 the server did not
-    answer.
+    Exit codes: 0 no check failed, 1 at least one failed, 2 usage or configuration error or wrong secret, 3
+    the server did not answer.
 
     \b
     canary driver-check http://127.0.0.1:8008 --driver matrix --secret-env SECRET

@@ -1,7 +1,7 @@
 """Removes environment variables that would end the program, because a library reads them as numbers when it is imported.
 
-websockets reads `WEBSOCKETS_...` (https://websockets.readthedocs.io/en/stable/reference/variables.html), and the OpenTelemetry SDK
-reads `OTEL_..._LIMIT`. Its specification says to ignore such a variable with a warning:
+websockets reads `WEBSOCKETS_...` (https://websockets.readthedocs.io/en/stable/reference/variables.html), and
+the OpenTelemetry SDK reads `OTEL_..._LIMIT`. Its specification says to ignore such a variable with a warning:
 https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/.
 """
 
@@ -13,7 +13,10 @@ TYPES: dict[str, type[int] | type[float]] = {
     r"WEBSOCKETS_(?!USER_AGENT$|SERVER$)\w+": int,
     r"OTEL_\w+_LIMIT": int,
 }
-"""Pattern of a variable's name -> the type to which the library converts its text. The first pattern that fits counts."""
+"""Pattern of a variable's name -> the type to which the library converts its text.
+
+The first pattern that fits counts.
+"""
 
 
 def ignore_invalid_numbers(environ: MutableMapping[str, str], say: Callable[[str], None]) -> None:
@@ -29,7 +32,8 @@ def ignore_invalid_numbers(environ: MutableMapping[str, str], say: Callable[[str
         if text.strip():
             noun = "a whole number" if kind is int else "a number"
             say(
-                f"the environment variable {name} is ignored: {text!r} is not {noun} of at least 0; correct or unset it"
+                f"the environment variable {name} is ignored: {text!r} is not {noun} of at least 0; "
+                "correct or unset it"
             )
 
 

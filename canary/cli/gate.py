@@ -36,7 +36,10 @@ from canary.cli.writing import WritingCommand
     metavar="DURATION",
     show_default=True,
     callback=parse_duration,
-    help="Do not promote a build on which a fifth of the deliveries or more take this much longer than on the other builds.",
+    help=(
+        "Do not promote a build on which a fifth of the deliveries or more take this much longer than on "
+        "the other builds."
+    ),
 )
 @click.option(
     "--timeout",
@@ -52,7 +55,8 @@ from canary.cli.writing import WritingCommand
 @click.option(
     "--journal",
     type=click.Path(path_type=Path),
-    help="Keep the journal in this new file, for `canary trace --journal`, and wait up to 3 seconds after the decision for the result of a "
+    help="Keep the journal in this new file, for `canary trace --journal`, "
+    "and wait up to 3 seconds after the decision for the result of a "
     "lost message.",
 )
 @junit_option

@@ -15,9 +15,10 @@ LOST_OUTPUT = (errno.EPIPE, errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 
 @contextmanager
 def exit_if_output_is_lost() -> Iterator[None]:
-    """Run the `with` block. If standard output does not accept what the block prints, exit with code 3, inconclusive.
+    """Run the `with` block.
 
-    The reason is printed, unless the reader of a pipe has ended, such as `head`. An exit code that the block has chosen
+    If standard output does not accept what the block prints, exit with code 3, inconclusive. The reason is
+    printed, unless the reader of a pipe has ended, such as `head`. An exit code that the block has chosen
     already is kept, because it is the result of a check.
 
     Otherwise Python and Click would exit with code 1, which means that the chat or a new build fails.
@@ -43,8 +44,8 @@ def exit_if_output_is_lost() -> Iterator[None]:
 class LazyGroup(click.Group):
     """A click group that imports the module of a command only when the command is used.
 
-    `places` maps each command's name to its code, as `module:attribute`, and its line of help. So listing the commands imports
-    none. `tasks` has the headings of the help, each with its commands.
+    `places` maps each command's name to its code, as `module:attribute`, and its line of help. So listing the
+    commands imports none. `tasks` has the headings of the help, each with its commands.
     """
 
     def __init__(
@@ -89,8 +90,8 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command whose name is the first item of `args`, and import its module.
 
-        Returns the name of the command, the command, and the remaining arguments. Raises click.UsageError if the
-        command does not exist.
+        Returns the name of the command, the command, and the remaining arguments. Raises click.UsageError if
+        the command does not exist.
         """
         name, found, rest = super().resolve_command(ctx, args)
         return name, self.commands[name] if name and found else found, rest

@@ -17,19 +17,26 @@ from canary.cli.options import chat_options, config_option, function_names, pars
     metavar="NAME,...",
     callback=parse_functions,
     shell_complete=function_names,
-    help="List these functions without trying any; `text` lists none. Default: try all, and list those that work.",
+    help=(
+        "List these functions without trying any; `text` lists none. Default: try all, "
+        "and list those that work."
+    ),
 )
 @click.option(
     "--calls",
     type=click.IntRange(min=1),
     metavar="NUMBER",
-    help="Write the shortest periods with which the fleet makes at most so many calls to the chat in a month. "
+    help="Write the shortest periods with which the fleet makes at most so many calls to the "
+    "chat in a month. "
     "Default: for hosted Stream the calls of its smallest plan, otherwise no limit.",
 )
 @click.option(
     "--otlp",
     metavar="URL",
-    help="The OpenTelemetry collector or Jaeger that gets the traces, such as http://127.0.0.1:4318. It is tried first.",
+    help=(
+        "The OpenTelemetry collector or Jaeger that gets the traces, such as http://127.0.0.1:4318. "
+        "It is tried first."
+    ),
 )
 @config_option
 def init(**options: Any) -> None:

@@ -1,7 +1,8 @@
 """Keeps a command from writing its result over a file that canary reads: a journal, a configuration, a secret or a certificate.
 
-Files are compared by identity, so links and other spellings of a path count. The configuration and the journal in their default
-places are protected from every command, and so is any file that is recognised as one of them by its content.
+Files are compared by identity, so links and other spellings of a path count. The configuration and the
+journal in their default places are protected from every command, and so is any file that is recognised as one
+of them by its content.
 """
 
 import os
@@ -139,7 +140,8 @@ def _texts(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
 
 
 def _document(path: Path, parse: Callable[[str], Any]) -> Mapping[str, Any]:
-    # A pipe is not read, because its content would then be lost to the command. The command reports an invalid file itself.
+    # A pipe is not read, because its content would then be lost to the command. The command reports an
+    # invalid file itself.
     with suppress(OSError, ValueError, RecursionError):
         if os.path.isfile(path) and isinstance(document := parse(read_text(path)), dict):
             return document

@@ -1,4 +1,7 @@
-"""Declares the options and the help of `canary maintenance`. `canary.cli.actions.maintenance` is what it does."""
+"""Declares the options and the help of `canary maintenance`.
+
+`canary.cli.actions.maintenance` is what it does.
+"""
 
 from typing import Any
 
@@ -48,7 +51,10 @@ def maintenance() -> None:
     "begin_wall",
     metavar="TIME",
     callback=parse_moment,
-    help='Begin then and not now: a time with its time zone, such as "2026-12-24T02:00Z", "2026-12-24 02:00 Europe/Berlin", or "02:00 UTC" for the next such time.',
+    help=(
+        'Begin then and not now: a time with its time zone, such as "2026-12-24T02:00Z", '
+        '"2026-12-24 02:00 Europe/Berlin", or "02:00 UTC" for the next such time.'
+    ),
 )
 @journal_option
 def start(**options: Any) -> None:

@@ -1,7 +1,8 @@
 """Keeps a running agent from using a changed `secret_file` before the shard has accepted it.
 
-Drivers that sign tokens use the secret for every call, so a typing error in the file would page about a healthy chat within seconds.
-Other drivers use it only to log in, and get a changed file at once: a chat may ban an address that tries a wrong password repeatedly.
+Drivers that sign tokens use the secret for every call, so a typing error in the file would page about a
+healthy chat within seconds. Other drivers use it only to log in, and get a changed file at once: a chat may
+ban an address that tries a wrong password repeatedly.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,7 +12,10 @@ from canary.config import Secret, Shard
 from canary.plan import Plan
 
 CHECK_S = 1.0
-"""Pause between two reads of the files. A rejected secret is tried again as often, because the chat may change after the file."""
+"""Pause between two reads of the files.
+
+A rejected secret is tried again as often, because the chat may change after the file.
+"""
 
 CheckPlan = Callable[[Plan, Plan], Awaitable[None]]
 """Gets a new plan and that of the running agent, and raises UserError if the new one must not replace it."""
@@ -45,7 +49,10 @@ def with_tried_secrets(plan: Plan) -> Plan:
 
 
 async def try_new_secrets(plan: Plan, check: CheckPlan) -> list[Exception]:
-    """Put each changed secret of a plan from `with_tried_secrets` into effect if `check` accepts it. Return the errors of the others."""
+    """Put each changed secret of a plan from `with_tried_secrets` into effect if `check` accepts it.
+
+    Return the errors of the others.
+    """
     errors = []
     for shard in plan.config.shards:
         secret = shard.secret

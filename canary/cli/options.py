@@ -14,7 +14,9 @@ from canary.recipes import RECIPES
 
 PACKAGE = Path(__file__).parent.parent
 SHIPPED_FILES = PACKAGE if (PACKAGE / "scenarios").is_dir() else PACKAGE.parent
-"""Folder with the shipped scenarios and the example configuration: the package in a wheel, the repository in a clone."""
+"""Folder with the shipped scenarios and the example configuration: the package in a wheel, the repository in
+a clone.
+"""
 
 Command = Callable[..., None]
 
@@ -22,7 +24,8 @@ Command = Callable[..., None]
 class _SinglePath(click.Path):
     """The type of a command-line option whose value is a path, and which may be given several times.
 
-    If the value comes from an environment variable, the whole variable is one path. By default, click would split it.
+    If the value comes from an environment variable, the whole variable is one path. By default, click would
+    split it.
     """
 
     envvar_list_splitter = "\0"  # no variable contains this character
@@ -44,7 +47,10 @@ instance_option = click.option(
     default="",
     envvar="CANARY_INSTANCE",
     show_envvar=True,
-    help="Which agent this is, if a region has several: a name in `[regions.NAME] instances`. Default: the first agent.",
+    help=(
+        "Which agent this is, if a region has several: a name in `[regions.NAME] instances`. Default: "
+        "the first agent."
+    ),
 )
 shard_option = click.option(
     "--shard",
@@ -81,7 +87,10 @@ only_option = click.option(
     metavar="NAME,...",
     callback=parse_functions,
     shell_complete=function_names,
-    help="Probe only these functions of the configuration, such as edit,search. Heartbeats are always sent; `text` selects nothing else.",
+    help=(
+        "Probe only these functions of the configuration, such as edit,search. Heartbeats are always sent; "
+        "`text` selects nothing else."
+    ),
 )
 journal_option = click.option(
     "--journal",
@@ -102,7 +111,10 @@ journals_option = click.option(
     envvar="CANARY_JOURNAL",
     show_default=True,
     show_envvar=True,
-    help="Journal file, in which `canary run` stores heartbeats and incidents. Repeat it to read the journals of several agents as one.",
+    help=(
+        "Journal file, in which `canary run` stores heartbeats and incidents. "
+        "Repeat it to read the journals of several agents as one."
+    ),
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
 junit_option = click.option(
@@ -152,16 +164,19 @@ def chat_options(command: Command) -> Command:
 
 
 def incident_id(argument: str | None, option: str | None) -> str | None:
-    """Return the incident that the argument ID or the option --incident names. Raises click.UsageError if they differ."""
+    """Return the incident that the argument ID or the option --incident names.
+
+    Raises click.UsageError if they differ.
+    """
     if argument and option and argument != option:
         raise click.UsageError("give either the argument ID or --incident, not both")
     return argument or option
 
 
 def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
-    """Convert the value of a command-line option to seconds: `"500ms"` to 0.5, `"10m"` to 600. None stays None.
+    """Convert the value of a command-line option to seconds: `"500ms"` to 0.5, `"10m"` to 600.
 
-    Raises click.BadParameter if the value is not a duration.
+    None stays None. Raises click.BadParameter if the value is not a duration.
     """
     if value is None:  # as while the shell completes another option, which must not take long
         return None
@@ -176,9 +191,9 @@ def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> 
 
 
 def parse_moment(_: click.Context, __: click.Parameter, value: str | None) -> float | None:
-    """Convert the value of a command-line option to Unix time: `"2026-12-24T02:00+01:00"` to 1798074000. None stays None.
+    """Convert the value of a command-line option to Unix time: `"2026-12-24T02:00+01:00"` to 1798074000.
 
-    Raises click.BadParameter if `canary.config.times.moment` does not accept the value.
+    None stays None. Raises click.BadParameter if `canary.config.times.moment` does not accept the value.
     """
     if value is None:
         return None
@@ -193,8 +208,8 @@ def parse_moment(_: click.Context, __: click.Parameter, value: str | None) -> fl
 def parse_share(context: click.Context, parameter: click.Parameter, value: str) -> float:
     """Convert the value of a command-line option to a number: both `"5%"` and `"0.05"` to 0.05.
 
-    Raises click.BadParameter if the value is not between 0 and 100%, both excluded. The option needs a default value,
-    because None is not accepted.
+    Raises click.BadParameter if the value is not between 0 and 100%, both excluded. The option needs a
+    default value, because None is not accepted.
     """
     try:
         given = float(value.removesuffix("%")) / (100 if value.endswith("%") else 1)

@@ -1,4 +1,7 @@
-"""Finds out whether an agent could start with a plan, without starting one. For `canary config`, `canary init` and a reload."""
+"""Finds out whether an agent could start with a plan, without starting one.
+
+For `canary config`, `canary init` and a reload.
+"""
 
 import errno
 from collections.abc import Mapping, Sequence
@@ -41,7 +44,8 @@ def check_web_config(config: Config) -> None:
 def check_listen(config: Config) -> str:
     """Try the address `[metrics] listen`. Raises EndpointError if it is no address of this machine.
 
-    Returns a remark if the port is in use or reserved, which need not be so for the agent. Otherwise returns an empty text.
+    Returns a remark if the port is in use or reserved, which need not be so for the agent. Otherwise returns
+    an empty text.
     """
     listen = config.metrics.listen
     try:
@@ -55,7 +59,10 @@ def check_listen(config: Config) -> str:
         if cause == errno.EADDRINUSE:
             return f"Port {port} is in use. A running agent can reload this file; another one needs --listen."
         if cause == errno.EACCES:
-            return f"This user may not listen on port {port}. The agent needs that permission, or a port from 1024 on."
+            return (
+                f"This user may not listen on port {port}. The agent needs that permission, "
+                "or a port from 1024 on."
+            )
         raise
     return ""
 
@@ -63,10 +70,12 @@ def check_listen(config: Config) -> str:
 async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> None:
     """Connect to each shard whose settings or canaries in `plan` differ from those in the plan of the `running` agent.
 
-    Other shards are not tried, so an outage does not prevent a reload. Nor does a known address that is down, if another one works.
+    Other shards are not tried, so an outage does not prevent a reload. Nor does a known address that is down,
+    if another one works.
 
     Raises:
-        UserError: inside an exception group, if a shard rejects its canaries, or if they cannot connect to a new address or to any.
+        UserError: inside an exception group, if a shard rejects its canaries, or if they cannot connect to a
+        new address or to any.
     """
 
     async def check(shard: str) -> None:
@@ -88,10 +97,10 @@ async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> N
 
 
 async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -> Mapping[str, DriverError]:
-    """Create the users and channels of a shard, and open and close one session at each of its addresses. No heartbeat is sent.
+    """Create the users and channels of a shard, and open and close one session at each of its addresses.
 
-    Returns the error of each address that failed. Raises UserError if the shard's proxy or TLS files cannot be used.
-    With `address_per_node`, one node that works is enough.
+    No heartbeat is sent. Returns the error of each address that failed. Raises UserError if the shard's proxy
+    or TLS files cannot be used. With `address_per_node`, one node that works is enough.
     """
     settings = plan.config.shard(shard)
     if not settings.address_per_node:

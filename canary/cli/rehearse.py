@@ -49,7 +49,8 @@ def _fault_names(_: click.Context, __: click.Parameter, incomplete: str) -> list
     "score_path",
     cls=OutputOption,
     result_format="json",
-    help="Write the score to this file as JSON. For a SCENARIO with one agent, every event is written beside it: with score.json, to score.events.jsonl. "
+    help="Write the score to this file as JSON. For a SCENARIO with one agent, "
+    "every event is written beside it: with score.json, to score.events.jsonl. "
     "Without this option, the score of a SCENARIO is in score.json beside the journal.",
 )
 @click.option(

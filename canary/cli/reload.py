@@ -1,11 +1,13 @@
 """Runs agents one after the other in one process: a signal ends the agent, or replaces it after the configuration has changed.
 
-    SIGTERM, SIGINT    stop sending, wait for the verdicts on the last heartbeats, end; a second signal ends at once
-    SIGHUP             read the configuration again. If the run belongs to a terminal that was closed: end as with SIGTERM
+    SIGTERM, SIGINT    stop sending, wait for the verdicts on the last heartbeats, end; a second signal ends
+                       at once
+    SIGHUP             read the configuration again. If the run belongs to a terminal that was closed: end as
+                       with SIGTERM
 
-The old agent runs until the new configuration has been read and tried. The new agent takes over what the old one left in the
-journal: open incidents continue under their ids, and open heartbeats get their verdicts. An agent is also replaced after the
-machine's clock has been corrected.
+The old agent runs until the new configuration has been read and tried. The new agent takes over what the old
+one left in the journal: open incidents continue under their ids, and open heartbeats get their verdicts. An
+agent is also replaced after the machine's clock has been corrected.
 """
 
 import os
@@ -32,14 +34,17 @@ from canary.schedule import ScheduledRun
 from canary.supervision import isolated, keep_running, supervising
 
 CORRECTION_EVERY_S = 300.0
-"""A clock that is set again and again replaces the agent at most this often, because each start loses the recent evidence."""
+"""A clock that is set again and again replaces the agent at most this often, because each start loses the
+recent evidence.
+"""
 
 
 @dataclass(slots=True)
 class AgentRunner:
     """Runs the agent of `canary run`. On request, it reads the configuration again and replaces the agent.
 
-    `run` takes the requests from the signals of the process. With `run_without_signals`, the caller makes them.
+    `run` takes the requests from the signals of the process. With `run_without_signals`, the caller makes
+    them.
     """
 
     make_agent: Callable[[Plan, trio.Event], Agent]
@@ -59,7 +64,9 @@ class AgentRunner:
     random: Random = field(default_factory=Random, kw_only=True)
     """For the backoff of parts that have had a bug."""
     reads_in_thread: bool = field(default=True, kw_only=True)
-    """Call `read_plan` in a thread, because a secret may come from a pipe or a slow disk, and the agent continues meanwhile."""
+    """Call `read_plan` in a thread, because a secret may come from a pipe or a slow disk, and the agent
+    continues meanwhile.
+    """
     on_stop: Callable[[], None] = field(default=lambda: None, kw_only=True)
     """Called when the last agent begins to stop."""
     correction: ClockCorrection = field(default=ClockCorrection(), init=False)
@@ -82,7 +89,10 @@ class AgentRunner:
 
     @property
     def problem(self) -> str:
-        """Why the last reload failed, or why a changed secret is not used, in one line. Empty if neither is the case."""
+        """Why the last reload failed, or why a changed secret is not used, in one line.
+
+        Empty if neither is the case.
+        """
         return self._reload_problem or self._secret_problem
 
     async def run(self, plan: Plan) -> bool:
@@ -106,8 +116,8 @@ class AgentRunner:
     async def run_without_signals(self, plan: Plan) -> None:
         """Run an agent with `plan`, and those that replace it, until one ends.
 
-        Raises an exception group, for example with a JournalError, or with Unauthorized if a shard rejects the credentials at
-        the start.
+        Raises an exception group, for example with a JournalError, or with Unauthorized if a shard rejects
+        the credentials at the start.
         """
         self._started_at = trio.current_time()
         with supervising(self.say, self.random):
@@ -123,11 +133,17 @@ class AgentRunner:
                 nursery.cancel_scope.cancel()
 
     def request_reload(self) -> None:
-        """Have the configuration read again, and the agent replaced. All requests during a reload cause one more reload."""
+        """Have the configuration read again, and the agent replaced.
+
+        All requests during a reload cause one more reload.
+        """
         self._reload_due.set()
 
     def request_stop(self) -> None:
-        """Have the agent stop sending, and end once its last heartbeats have their verdicts. A second request ends it at once."""
+        """Have the agent stop sending, and end once its last heartbeats have their verdicts.
+
+        A second request ends it at once.
+        """
         self.is_stop_requested = True
         if self._stop.is_set():
             self._next = None

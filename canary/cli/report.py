@@ -38,7 +38,10 @@ from canary.cli.writing import OutputOption, WritingCommand
     "--config",
     "config_path",
     type=click.Path(),
-    help="Configuration file with the objectives. Default: those in CANARY_CONFIG or regions.toml, else those that the agent ran with.",
+    help=(
+        "Configuration file with the objectives. Default: those in CANARY_CONFIG or regions.toml, "
+        "else those that the agent ran with."
+    ),
 )
 @click.option(
     "-o",
@@ -63,7 +66,8 @@ def report(**options: Any) -> None:
     page loads nothing from the network, so it can be printed or attached. --json prints the same data and
     writes no page.
 
-    --month and --since report service levels: availability, error budgets, incidents and latency of each shard.
+    --month and --since report service levels: availability, error budgets, incidents and latency of each
+    shard.
 
     Exit codes: 0 the report was written, and all service level objectives were met; 1 an objective was
     missed; 2 no such incident, no heartbeat yet, or no journal; 3 canary watched too little of the period to

@@ -33,13 +33,15 @@ from canary.cli.unattended import load_env_file, output_only_on_failure
     "for_s",
     metavar="DURATION",
     callback=parse_duration,
-    help='Stop after this time, such as "5m", with an exit code that gives the result. An incident resolves after half of this time '
+    help='Stop after this time, such as "5m", with an exit code that gives the result. '
+    "An incident resolves after half of this time "
     "without a failure, if `[detection] resolve_hold` is longer.",
 )
 @click.option(
     "--listen",
     metavar="HOST:PORT",
-    help="Serve the live page, /metrics, /healthz and /readyz on this address instead of `[metrics] listen` of the configuration; `:PORT` stands for "
+    help="Serve the live page, /metrics, /healthz and /readyz on this address instead of `[metrics] listen` "
+    "of the configuration; `:PORT` stands for "
     "all IPv4 and IPv6 addresses, and `none` serves nothing. With --for, only this option counts, "
     "because a permanent agent may use the configured address.",
 )
@@ -50,12 +52,18 @@ from canary.cli.unattended import load_env_file, output_only_on_failure
 @click.option(
     "--json-changes",
     is_flag=True,
-    help="Like --json, but print only changes: sessions, alarms, incidents, maintenance and faults of the agent. For a log that is kept.",
+    help=(
+        "Like --json, but print only changes: sessions, alarms, incidents, "
+        "maintenance and faults of the agent. For a log that is kept."
+    ),
 )
 @click.option(
     "--verbose",
     is_flag=True,
-    help="Print the full log as lines, also on a terminal: each ended session, failed call and alarm, and the whole text of each update.",
+    help=(
+        "Print the full log as lines, also on a terminal: each ended session, failed call and alarm, "
+        "and the whole text of each update."
+    ),
 )
 @click.option(
     "--quiet",

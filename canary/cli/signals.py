@@ -14,8 +14,8 @@ async def run_until_signal(run: Callable[[], Awaitable[T]]) -> T:
 
     On Ctrl-C or SIGTERM, cancel `run`, wait until it has released what it uses, and raise KeyboardInterrupt.
     """
-    # A task waits for the signals, because a KeyboardInterrupt that Python raises at an arbitrary place can be lost there,
-    # and `run` would continue.
+    # A task waits for the signals, because a KeyboardInterrupt that Python raises at an arbitrary place can
+    # be lost there, and `run` would continue.
     async with trio.open_nursery() as nursery:
         await nursery.start(_cancel_on_signal, nursery.cancel_scope)
         result = await run()

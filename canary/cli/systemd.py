@@ -1,10 +1,10 @@
 """Reports the state of `canary run` to systemd, with the messages of sd_notify(3).
 
     READY=1       the agent judges deliveries; the condition is that of /readyz
-    WATCHDOG=1    the event loop runs and heartbeats are on schedule; the condition is that of /healthz. systemd restarts an agent
-                  that does not send this for `WatchdogSec`
-    RELOADING=1   the configuration is being read again. READY=1 follows when an agent judges with the new configuration, or with
-                  the previous one if the new one has errors
+    WATCHDOG=1    the event loop runs and heartbeats are on schedule; the condition is that of /healthz.
+                  systemd restarts an agent that does not send this for `WatchdogSec`
+    RELOADING=1   the configuration is being read again. READY=1 follows when an agent judges with the new
+                  configuration, or with the previous one if the new one has errors
     STOPPING=1    no further heartbeats are sent
     STATUS=...    the reason for the present state, which `systemctl status` shows
 
@@ -27,21 +27,24 @@ CHECK_S = 1.0
 """Pause between two checks of the agent's health."""
 
 START_EXTENDED_S = 30.0
-"""A starting agent asks systemd to wait this much longer for READY=1. With a long `period`, its first heartbeat may be due only after
-`TimeoutStartSec`."""
+"""A starting agent asks systemd to wait this much longer for READY=1. With a long `period`, its first
+heartbeat may be due only after `TimeoutStartSec`.
+"""
 
 SEND_MAX_S = 1.0
-"""A message that systemd does not read within this time is dropped, because the agent must not wait for systemd."""
+"""A message that systemd does not read within this time is dropped, because the agent must not wait for
+systemd.
+"""
 
 
 class SystemdNotifier:
     """Reports to systemd whether the agent of this process is ready, still works, reloads or stops."""
 
     def __init__(self, address: str, watchdog_s: float, say: Callable[[str], None]) -> None:
-        """Prepare to report to the socket `address`: a path, or `@` and an abstract name. If it is empty, nothing is sent.
+        """Prepare to report to the socket `address`: a path, or `@` and an abstract name.
 
-        `watchdog_s` is the unit's `WatchdogSec`, or infinity without one. `say` gets a line if the socket does not accept
-        messages.
+        If it is empty, nothing is sent. `watchdog_s` is the unit's `WatchdogSec`, or infinity without one.
+        `say` gets a line if the socket does not accept messages.
         """
         self.address = address
         # sd_watchdog_enabled(3) recommends half of the interval. A quarter leaves time for a busy machine.
@@ -66,8 +69,9 @@ class SystemdNotifier:
     def follow(self, period_s: float, is_sending: bool = True) -> EventHandlers:
         """Begin to report the state of an agent, and return the handlers for its events.
 
-        READY=1 is sent once the agent can judge. If it sends no heartbeat for much longer than `period_s`, WATCHDOG=1 stops and
-        systemd restarts it. `is_sending` is False for an agent that only receives the heartbeats of other agents.
+        READY=1 is sent once the agent can judge. If it sends no heartbeat for much longer than `period_s`,
+        WATCHDOG=1 stops and systemd restarts it. `is_sending` is False for an agent that only receives the
+        heartbeats of other agents.
         """
         health = self._health = AgentHealth(trio.current_time(), period_s, is_sending)
         self._is_ready_due = True
@@ -84,14 +88,18 @@ class SystemdNotifier:
             await trio.sleep(min(CHECK_S, self._watchdog_pause_s))
 
     async def report_reload(self) -> None:
-        """Report that the configuration is being read again. Then call `follow` for the new agent, or `keep_agent` after errors."""
+        """Report that the configuration is being read again.
+
+        Then call `follow` for the new agent, or `keep_agent` after errors.
+        """
         self._is_ready_due = False
         await self._send("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def keep_agent(self) -> None:
         """End a reload with the present agent, because the new configuration has errors.
 
-        `keep_reporting` sends READY=1 as soon as the agent can judge, which one that has just started cannot yet.
+        `keep_reporting` sends READY=1 as soon as the agent can judge, which one that has just started cannot
+        yet.
         """
         self._is_ready_due = True
 
@@ -134,5 +142,6 @@ class SystemdNotifier:
             if not self._has_failed:
                 self._has_failed = True
                 self._say(
-                    f"canary: cannot report to systemd at {self.address} (NOTIFY_SOCKET): {error.strerror or error}"
+                    f"canary: cannot report to systemd at {self.address} (NOTIFY_SOCKET): "
+                    f"{error.strerror or error}"
                 )

@@ -36,14 +36,18 @@ class Steps:
 class StepDisplay(Steps):
     """Shows the steps of a rehearsal: on the live screen of a terminal, or else as lines among the alerts.
 
-    With `is_verbose`, the lines also have the agent's full log and the waits. There is no live screen of several agents.
+    With `is_verbose`, the lines also have the agent's full log and the waits. There is no live screen of
+    several agents.
     """
 
     def __init__(self, journal: Path, is_verbose: bool, has_one_agent: bool) -> None:
         self._journal, self._is_verbose = journal, is_verbose
         super().__init__(can_redraw() and has_one_agent and not is_verbose)
         self.has_log = self._has_screen or is_verbose
-        """True if the agent's own view is shown, which has the incidents. Otherwise the alerts stand for it."""
+        """True if the agent's own view is shown, which has the incidents.
+
+        Otherwise the alerts stand for it.
+        """
         self._export_lines: list[str] = []
 
     def views(self, plan: Plan, offset_s: float) -> list[View]:
@@ -55,7 +59,10 @@ class StepDisplay(Steps):
         self.show("rehearse", text)
 
     def note_export(self, line: str) -> None:
-        """Take a line of the trace exporter. The example configuration names a collector that few users run."""
+        """Take a line of the trace exporter.
+
+        The example configuration names a collector that few users run.
+        """
         if self._is_verbose:
             say(line)
         else:
@@ -70,5 +77,6 @@ class StepDisplay(Steps):
                 say("\n".join(self._export_lines))
             else:
                 say(
-                    "No collector took the traces. `canary trace` reads them from that journal, and `canary trace --send URL` exports them."
+                    "No collector took the traces. `canary trace` reads them from that journal, "
+                    "and `canary trace --send URL` exports them."
                 )

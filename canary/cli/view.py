@@ -42,10 +42,11 @@ def view_of(
 ) -> View:
     """Return the view of an agent's events: a live screen on a terminal, otherwise lines of text; with `as_json`, lines of JSON.
 
-    Call the view once, with all events. `offset_s` is Unix time minus the agent's monotonic time. `journal` is named in the
-    commands that the output suggests. `steps` are log entries from outside the agent, which the live screen shows among its
-    own; entries may be added while it is shown. `is_verbose` selects the lines of the full log, also on a terminal.
-    `page` returns the URL of the live page, which is empty while none is served.
+    Call the view once, with all events. `offset_s` is Unix time minus the agent's monotonic time. `journal`
+    is named in the commands that the output suggests. `steps` are log entries from outside the agent, which
+    the live screen shows among its own; entries may be added while it is shown. `is_verbose` selects the
+    lines of the full log, also on a terminal. `page` returns the URL of the live page, which is empty while
+    none is served.
     """
     collector, ids = CollectorState(journal), ShownIds(journal)
     readers = [collector.keep_reading, *([ids.keep_reading] if plan.config.agent.peers else [])]
@@ -102,9 +103,10 @@ async def _with_readers(
 
 
 async def _keep_showing(view: View, events: AsyncIterable[Event], after_bug: View | None = None) -> None:
-    """Pass all events to `view`. After a bug in it, pass the remaining ones to `after_bug`, or to `view` again.
+    """Pass all events to `view`.
 
-    The next event starts the view again, not a timer. During a backoff the events would pile up, and delay the end of the agent.
+    After a bug in it, pass the remaining ones to `after_bug`, or to `view` again. The next event starts the
+    view again, not a timer. During a backoff the events would pile up, and delay the end of the agent.
     """
     remaining = aiter(events)
     if await _shows_all(view, remaining):

@@ -13,14 +13,17 @@ LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 """A part of a host name between two dots. DNS also has names with an underscore, as have containers."""
 
 INVISIBLE = "[\u00ad\u034f\u180b-\u180e\u200b-\u200f\u2060-\u2064\ufe00-\ufe0f\ufeff]"
-"""Characters that a copied name can contain. Python leaves them out when it encodes the name, and HTTP clients reject them."""
+"""Characters that a copied name can contain.
+
+Python leaves them out when it encodes the name, and HTTP clients reject them.
+"""
 
 
 class ListenAddress(NamedTuple):
     """The host and the port on which a server listens.
 
-    `host` is an IP address without brackets, a name, or empty for all IPv4 and IPv6 addresses of the machine. Port 0
-    stands for any free port.
+    `host` is an IP address without brackets, a name, or empty for all IPv4 and IPv6 addresses of the machine.
+    Port 0 stands for any free port.
     """
 
     host: str
@@ -30,7 +33,8 @@ class ListenAddress(NamedTuple):
 def listen_address(text: str) -> ListenAddress:
     """Split an address such as "127.0.0.1:9464", "[::1]:9464", "localhost:9464" or ":9464" into host and port.
 
-    A port without a colon, such as "9464", is accepted too. Raises ValueError with examples of valid addresses.
+    A port without a colon, such as "9464", is accepted too. Raises ValueError with examples of valid
+    addresses.
 
     ":9464" and "[::]:9464" give the same result, as in Prometheus and its exporters.
     """
@@ -43,7 +47,8 @@ def listen_address(text: str) -> ListenAddress:
     elif is_port and (not host or is_host(host)):
         return ListenAddress(host, int(port))
     raise ValueError(
-        f'"{text}" is not an address to listen on; write it like "127.0.0.1:9464", "[::1]:9464", or ":9464" for all addresses'
+        f'"{text}" is not an address to listen on; write it like "127.0.0.1:9464", "[::1]:9464", '
+        'or ":9464" for all addresses'
     )
 
 

@@ -78,7 +78,10 @@ def _destination(table: Table, receivers: Receivers) -> Destination:
 
 
 def read_credentials(table: Table, key: str) -> tuple[Secret | None, str]:
-    """Return the secret `key` and the `user`: a bearer token, or a password with its user. Both are optional."""
+    """Return the secret `key` and the `user`: a bearer token, or a password with its user.
+
+    Both are optional.
+    """
     user = table.text("user", "")
     if not table.any_of(key, f"{key}_env", f"{key}_file"):
         if user:

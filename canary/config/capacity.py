@@ -5,7 +5,10 @@ from collections.abc import Iterable
 from canary.config.records import Retention
 
 ROW_BYTES, DELIVERY_BYTES = 580, 32
-"""What a delivered heartbeat takes in the file, with its indexes, and each of its receivers. Measured with 6 and with 60 receivers."""
+"""What a delivered heartbeat takes in the file, with its indexes, and each of its receivers.
+
+Measured with 6 and with 60 receivers.
+"""
 
 PROBE_BYTES, OBSERVATION_BYTES = 300, 50
 """The same for a probe, and for each user that must see its result."""
@@ -17,7 +20,9 @@ SUMS_BYTES_PER_ROUTE = 2_000_000
 """What the sums of 13 months take, for each route of a small fleet. Those of a large one take less."""
 
 SUMS_SHARE_MAX = 0.5
-"""However large the sums are, the rest of the limit is left for the rows, which alerts and traces still need."""
+"""However large the sums are, the rest of the limit is left for the rows, which alerts and traces still
+need.
+"""
 
 
 def heartbeats_kept_s(

@@ -1,7 +1,7 @@
 """Parses the configuration file into a `Config`, or reports all its errors at once, each with its key path and line.
 
-The environment and the function that reads secret files are arguments, so this module does no input or output. Code that
-uses a `Config` does not check its values again.
+The environment and the function that reads secret files are arguments, so this module does no input or
+output. Code that uses a `Config` does not check its values again.
 """
 
 import re
@@ -69,17 +69,27 @@ DEFAULT_FLEET, DEFAULT_REGION = "canary", "here"
 
 
 TOLERATED_MIN, TOLERATED_MAX = 1e-6, 0.05
-"""Limits of `tolerated_loss`. Below them a single lost message would page; above them hardly any failure would."""
+"""Limits of `tolerated_loss`.
+
+Below them a single lost message would page; above them hardly any failure would.
+"""
 
 CHANNEL_CHARS_MAX = 55
-"""The maximum length of a configured channel id. Chats accept CHANNEL_CHARS, and canary appends up to `-gate-4-2`. From ten channels
-on, it is one less."""
+"""The maximum length of a configured channel id. Chats accept CHANNEL_CHARS, and canary appends up to
+`-gate-4-2`. From ten channels on, it is one less.
+"""
 
 CHANNELS_MAX = 64
-"""The most channels of a shard. With more, a single broken one would lose too few heartbeats to be noticed within minutes."""
+"""The most channels of a shard.
+
+With more, a single broken one would lose too few heartbeats to be noticed within minutes.
+"""
 
 USERS_MAX = 64
-"""The most accounts that take turns on a shard. With more, it would take longer than five minutes to try them all."""
+"""The most accounts that take turns on a shard.
+
+With more, it would take longer than five minutes to try them all.
+"""
 
 KEEP_LOOKUPS_MIN = 10
 """Heartbeats are kept in the chat at least this many times as long as they may be looked up."""
@@ -99,8 +109,9 @@ OCCUPIED_MAX = 20
 """Without `canaries`, up to so many nodes behind a `url` have a canary each."""
 
 CANARIES_MAX = 100
-"""The maximum number of canaries behind one load balancer. With 100, each of fifty nodes very probably gets one; more would be a
-load test."""
+"""The maximum number of canaries behind one load balancer. With 100, each of fifty nodes very probably gets
+one; more would be a load test.
+"""
 
 
 def parse(
@@ -117,12 +128,13 @@ def parse(
     Args:
         text: content of the file.
         environ: environment variables from which the file may take secrets.
-        read_file: is called with the path of a secret file, as written in the text, and returns its content. It may
+        read_file: is called with the path of a secret file, as written in the text, and returns its content.
+        It may
             raise OSError or ValueError.
-        drivers: maps the names of the installed chat drivers to their capabilities. A lookup may raise ImportError.
-        alerts: if False, the section `[alerts]` is ignored, so that its secrets need not be available.
-        folder: the folder of the file, to which paths in it are relative.
-        receivers: maps each `kind` of alert destination to the receiver that reads its keys. None: those of canary.
+        drivers: maps the names of the installed chat drivers to their capabilities. A lookup may raise
+        ImportError. alerts: if False, the section `[alerts]` is ignored, so that its secrets need not be
+        available. folder: the folder of the file, to which paths in it are relative. receivers: maps each
+        `kind` of alert destination to the receiver that reads its keys. None: those of canary.
 
     Raises:
         ConfigError: with all problems that were found.
@@ -170,7 +182,8 @@ def parse_objectives(text: str, environ: Mapping[str, str]) -> tuple[Objectives,
 
 
 def _sections(text: str, environ: Mapping[str, str], folder: str, *names: str) -> Table:
-    # Variables are replaced only in these sections, so the secrets and addresses of the shards need not be available.
+    # Variables are replaced only in these sections, so the secrets and addresses of the shards need not be
+    # available.
     try:
         document = tomllib.loads(text.removeprefix("\ufeff"))
     except tomllib.TOMLDecodeError as error:
@@ -183,8 +196,8 @@ def _sections(text: str, environ: Mapping[str, str], folder: str, *names: str) -
 def keys(text: str, drivers: Mapping[str, Capabilities]) -> "dict[str, Key]":
     """Return the path of each key, such as `heartbeat.period`, with its description for the generated reference.
 
-    The example file `text` is read with the normal parser, which records the keys that it accepts. So the keys of a table,
-    such as `[shards.us-1]`, are found only if the example has such a table.
+    The example file `text` is read with the normal parser, which records the keys that it accepts. So the
+    keys of a table, such as `[shards.us-1]`, are found only if the example has such a table.
     """
     reader = Reader(lines={}, environ={}, read_file=lambda _: "", drivers=drivers)
     _config(reader.table(tomllib.loads(text), ""), None)
@@ -286,9 +299,9 @@ def _traces(table: "Table") -> Traces:
 
 
 def _otlp(table: "Table", signal: str) -> tuple[str | None, str]:
-    # Returns the address and the protocol of the collector. The file has priority over the standard environment variables of
-    # OpenTelemetry. If only these give an address, the result is an empty string: the exporter then reads all of them itself. The address
-    # is None if there is no collector.
+    # Returns the address and the protocol of the collector. The file has priority over the standard
+    # environment variables of OpenTelemetry. If only these give an address, the result is an empty string:
+    # the exporter then reads all of them itself. The address is None if there is no collector.
     environ = table.reader.environ
     variables = ("OTEL_EXPORTER_OTLP_{}", f"OTEL_EXPORTER_OTLP_{signal}_{{}}")
     from_environ = {
@@ -467,7 +480,8 @@ def _address(table: "Table", key: str, driver: Capabilities) -> str:
 
 
 def _front_door(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
-    # Each connection reaches a random node, whose name the session reports. With enough canaries every node gets one.
+    # Each connection reaches a random node, whose name the session reports. With enough canaries every node
+    # gets one.
     url, count = (
         _address(table, "url", driver),
         table.count("canaries", driver.default_canaries, CANARIES_MAX),
@@ -485,7 +499,10 @@ def _address_per_node(table: "Table") -> bool | str:
     if not re.fullmatch(r"([\w-]{1,63}\.)*[A-Za-z][\w-]{0,62}\.?", value, re.ASCII):
         table.problem(
             key,
-            'must be true, or a host name without scheme and port, such as "chat-nodes.chat.svc.cluster.local"',
+            (
+                "must be true, or a host name without scheme and port, "
+                'such as "chat-nodes.chat.svc.cluster.local"'
+            ),
         )
     return value
 
@@ -574,7 +591,10 @@ def _check_references(top: "Table", config: Config) -> None:
     for shard in config.shards:
         name = shard.of_instance(longest).channels[-1].partition(":")[2]
         if longest and len(name) > CHANNEL_CHARS:
-            problem = f"is too long: the instance `{longest}` would use `{name}`, which has more than {CHANNEL_CHARS} letters"
+            problem = (
+                f"is too long: the instance `{longest}` would use `{name}`, "
+                f"which has more than {CHANNEL_CHARS} letters"
+            )
             top.problem(f"shards.{shard.name}.channel", problem)
     _check_keeping(top, config)
     check_deadlines(top, config.heartbeat)

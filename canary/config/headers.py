@@ -24,7 +24,10 @@ OWN_HEADERS = (
 
 
 def read_headers(table: Table, own: Collection[str]) -> dict[str, Secret]:
-    """Return the headers in `table`. `own` has the names, in lower case, that canary sets besides `OWN_HEADERS`."""
+    """Return the headers in `table`.
+
+    `own` has the names, in lower case, that canary sets besides `OWN_HEADERS`.
+    """
     headers: dict[str, Secret] = {}
     for key in table:
         name = re.sub("_(env|file)$", "", key)

@@ -16,7 +16,9 @@ RECURRING_MAX_S = WEEK_S
 """The longest window of recurring maintenance. A longer one would overlap the next."""
 
 SAMPLE_WEEKS = tuple(datetime(2027, month, 10, tzinfo=UTC).timestamp() for month in (1, 7))
-"""The begins of a week in winter and of one in summer, in which windows of different time zones may fit together differently."""
+"""The begins of a week in winter and of one in summer, in which windows of different time zones may fit
+together differently.
+"""
 
 OTHER_NAMES = {
     "start_time": "`start`",
@@ -29,11 +31,16 @@ OTHER_NAMES = {
     "reason": "`why`",
     "comment": "`why`",
 }
-"""Keys of Alertmanager's time intervals and silences, and other usual ones -> the keys that replace them here."""
+"""Keys of Alertmanager's time intervals and silences, and other usual ones -> the keys that replace them
+here.
+"""
 
 
 def read_maintenance(top: Table, shards: Collection[str]) -> tuple[RecurringMaintenance, ...]:
-    """Return the tables `[maintenance.NAME]` below the top table. `shards` are the names of all shards in the configuration."""
+    """Return the tables `[maintenance.NAME]` below the top table.
+
+    `shards` are the names of all shards in the configuration.
+    """
     before = len(top.reader.problems)
     found = tuple(recurring_maintenance(table, shards) for table in top.tables("maintenance", required=False))
     if len(top.reader.problems) > before:
@@ -61,7 +68,10 @@ def _covers_week(recurring: Sequence[RecurringMaintenance], begin_wall: float) -
 
 
 def recurring_maintenance(table: Table, shards: Collection[str]) -> RecurringMaintenance:
-    """Return the settings in one table `[maintenance.NAME]`. `shards` are the names of all shards in the configuration."""
+    """Return the settings in one table `[maintenance.NAME]`.
+
+    `shards` are the names of all shards in the configuration.
+    """
     if isinstance(written := table.values.get("start"), time):  # TOML has times without quotes
         table.values["start"] = written.isoformat()
     start = _converted(

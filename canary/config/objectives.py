@@ -70,7 +70,10 @@ def _objective(table: Table, all_shards: Collection[str]) -> Objective:
 
 
 def _selected(table: Table, noun: str, known: Collection[str]) -> tuple[str, ...]:
-    """Return the names under the key `shards` or `functions`. Without the key, the table's own name counts if it is in `known`."""
+    """Return the names under the key `shards` or `functions`.
+
+    Without the key, the table's own name counts if it is in `known`.
+    """
     key = f"{noun}s"
     default = (table.key,) if table.key in known else ()
     names = table.texts(key, default, f"a list of {key}")

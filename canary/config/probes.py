@@ -59,7 +59,10 @@ def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[
     functions = tuple(function_of(name, driver, probes) for name in usable)
     for function in functions:
         if function.deadline_s > function.period_s:
-            problem = f"`{function.name}` has a deadline of {function.deadline_s:g}s and a period of only {function.period_s:g}s"
+            problem = (
+                f"`{function.name}` has a deadline of {function.deadline_s:g}s and a period of only "
+                f"{function.period_s:g}s"
+            )
             shard.problem(
                 "functions",
                 f"{problem}; set a shorter `deadline` or a longer `period` in [probes.{function.name}]",
@@ -91,9 +94,15 @@ def _problem(name: str, shard: Table, driver: Capabilities, probes: Probes) -> s
     if key := support.needs_key:
         spellings = (f"{key}_env", f"{key}_file") if key in driver.secrets else (key,)
         if not shard.any_of(*spellings):
-            return f"`{name}` needs the key `{'` or `'.join(spellings)}` in this shard; give it, or remove `{name}` from the list"
+            return (
+                f"`{name}` needs the key `{'` or `'.join(spellings)}` in this shard; give it, "
+                f"or remove `{name}` from the list"
+            )
     if support.needs_listener and not probes.listen:
-        return f"the chat reports `{name}` to the agent; give `listen` and `url` in [probes], or remove it from the list"
+        return (
+            f"the chat reports `{name}` to the agent; give `listen` and `url` in [probes], "
+            "or remove it from the list"
+        )
     return ""
 
 

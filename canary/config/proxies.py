@@ -1,7 +1,7 @@
 """The rule by which HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY select a forward proxy for an address.
 
-Chats, alerts, traces and metrics all use it. The HTTP libraries have rules of their own, which differ in networks such as
-10.0.0.0/8 and in IPv6 addresses.
+Chats, alerts, traces and metrics all use it. The HTTP libraries have rules of their own, which differ in
+networks such as 10.0.0.0/8 and in IPv6 addresses.
 """
 
 import re
@@ -49,10 +49,10 @@ class Proxy:
 
 
 def parse_proxy(text: str, origin: str, schemes: Mapping[str, int] = PORTS) -> Proxy:
-    """Parse the URL of a forward proxy, such as `http://user:password@proxy.example:3128`. The default scheme is `http`.
+    """Parse the URL of a forward proxy, such as `http://user:password@proxy.example:3128`.
 
-    `origin` names the variable or key with the URL in errors. `schemes` maps each allowed scheme to its default port.
-    Raises UnusableProxy if the URL is invalid or has another scheme.
+    The default scheme is `http`. `origin` names the variable or key with the URL in errors. `schemes` maps
+    each allowed scheme to its default port. Raises UnusableProxy if the URL is invalid or has another scheme.
     """
     try:
         parts = urlsplit(text if "://" in text else f"http://{text}")
@@ -79,9 +79,9 @@ def proxy_from_environment(
 ) -> Proxy | None:
     """Return the forward proxy that the environment selects for a URL, or None if the URL is reached directly.
 
-    HTTPS_PROXY applies to `https` URLs, HTTP_PROXY to `http` URLs, and ALL_PROXY to those whose own variable is not set.
-    `variables` is the result of `urllib.request.getproxies()`: `https` for HTTPS_PROXY, `no` for NO_PROXY, and so on.
-    `schemes` and UnusableProxy are as in `parse_proxy`.
+    HTTPS_PROXY applies to `https` URLs, HTTP_PROXY to `http` URLs, and ALL_PROXY to those whose own variable
+    is not set. `variables` is the result of `urllib.request.getproxies()`: `https` for HTTPS_PROXY, `no` for
+    NO_PROXY, and so on. `schemes` and UnusableProxy are as in `parse_proxy`.
     """
     try:
         scheme, _ = urlsplit(url).scheme, urlsplit(url).port
@@ -96,9 +96,10 @@ def proxy_from_environment(
 def is_exempt(url: str, exceptions: str) -> bool:
     """Return True if `exceptions`, the value of NO_PROXY, exempts a URL from the proxy.
 
-    Entries are separated by commas or spaces. An entry is `*` for all hosts, a host name (which includes its subdomains),
-    `.example.com` for subdomains alone, an IP address, or a network such as `10.0.0.0/8`. All but networks can have a port:
-    `example.com:8443`. Addresses and networks match only URLs that contain an IP address, because names are not looked up.
+    Entries are separated by commas or spaces. An entry is `*` for all hosts, a host name (which includes its
+    subdomains), `.example.com` for subdomains alone, an IP address, or a network such as `10.0.0.0/8`. All
+    but networks can have a port: `example.com:8443`. Addresses and networks match only URLs that contain an
+    IP address, because names are not looked up.
     """
     parts = urlsplit(url)
     host, port = (parts.hostname or "").rstrip("."), parts.port or PORTS.get(parts.scheme)

@@ -45,7 +45,8 @@ ENDLESS = ("forever", "for ever", "always", "never", "infinite", "inf", "unlimit
 def seconds(text: str) -> float:
     """Convert a duration such as "500ms", "5 s", "1h30m" or "30d" to seconds.
 
-    The larger unit comes first, and each unit at most once. Raises ValueError, with a correct example, for any other text.
+    The larger unit comes first, and each unit at most once. Raises ValueError, with a correct example, for
+    any other text.
     """
     parts = _parts(text)
     if len(parts) == 1 and (days := _CALENDAR_DAYS.get(parts[0][1])):
@@ -90,7 +91,10 @@ def size_bytes(text: str) -> int:
 
 
 def _parts(text: str) -> list[tuple[float, str]]:
-    """Split "1h 30min" into [(1.0, "h"), (30.0, "min")]. Return an empty list if the text has another form."""
+    """Split "1h 30min" into [(1.0, "h"), (30.0, "min")].
+
+    Return an empty list if the text has another form.
+    """
     plain = text.strip().lower()
     found = list(PART.finditer(plain))
     if "".join(part[0] for part in found) != plain:

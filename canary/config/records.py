@@ -1,6 +1,7 @@
 """The records that the configuration file is parsed into.
 
-The reference of the configuration (`make reference`) takes its descriptions from the docstrings below the fields.
+The reference of the configuration (`make reference`) takes its descriptions from the docstrings below the
+fields.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -21,10 +22,11 @@ RENEW_PERIODS_MIN = 10
 
 
 class Secret:
-    """A secret text, such as a password. It is shown as asterisks wherever it is printed; `reveal()` returns the value.
+    """A secret text, such as a password.
 
-    A secret from a file changes when the file changes, so call `reveal()` each time the value is needed. It is no dataclass
-    and cannot be pickled, so that no library that encodes records writes it somewhere.
+    It is shown as asterisks wherever it is printed; `reveal()` returns the value. A secret from a file
+    changes when the file changes, so call `reveal()` each time the value is needed. It is no dataclass and
+    cannot be pickled, so that no library that encodes records writes it somewhere.
     """
 
     __slots__ = ("__read", "__value")
@@ -32,8 +34,8 @@ class Secret:
     def __init__(self, _value: str, read: Callable[[], str] | None = None) -> None:
         """Create a secret with the initial value `_value`.
 
-        If the value can change, `read` is a function that returns the current one. `reveal()` calls it each time, and
-        keeps the last value if it raises OSError or ValueError.
+        If the value can change, `read` is a function that returns the current one. `reveal()` calls it each
+        time, and keeps the last value if it raises OSError or ValueError.
         """
         self.__value = _value
         self.__read = read
@@ -41,8 +43,8 @@ class Secret:
     def reveal(self) -> str:
         """Return the secret as plain text. Do not log or print it.
 
-        If the secret comes from a file, the file is read again. The last valid value is returned while the file is
-        missing, empty or invalid, for example because it is being replaced.
+        If the secret comes from a file, the file is read again. The last valid value is returned while the
+        file is missing, empty or invalid, for example because it is being replaced.
         """
         if self.__read is not None:
             with suppress(OSError, ValueError):
@@ -89,8 +91,9 @@ class Heartbeats:
     period_s: float = 1.0
     """The interval between two heartbeats of a sender. A failed heartbeat is never sent again."""
     deadline_s: float = 5.0
-    """A heartbeat that arrives later than this is `late`; one that never arrives is missing. Counted from its intended send
-    time."""
+    """A heartbeat that arrives later than this is `late`; one that never arrives is missing. Counted from its
+    intended send time.
+    """
     pause_allowance_s: float = 3.0
     """A pause of the whole shard that is shorter than this never pages. Canary expects even a healthy shard
     to have one such pause a month."""
@@ -104,8 +107,10 @@ class Heartbeats:
     """Each test client replaces its session at this interval, since some faults affect only new or only old
     connections. It may take this long to notice that no client can connect."""
     extra_traffic: bool = True
-    """Whether a shard that may be failing gets extra heartbeats, probes, renewals and lookups, within a budget. Without them, small
-    losses, failing functions and refused connections take several times as long to page and to resolve."""
+    """Whether a shard that may be failing gets extra heartbeats, probes, renewals and lookups, within a
+    budget. Without them, small losses, failing functions and refused connections take several times as long
+    to page and to resolve.
+    """
     long_session_s: float = 7200.0
     """One test client of each shard and region keeps its connection for this long, as a browser's tab does.
     That finds faults of old connections, such as a token that expires after an hour. To switch it off, set a
@@ -147,17 +152,23 @@ class Detection:
     """Settings for failure detection: which losses and latencies are normal, and how rare false alarms must be."""
 
     tolerated_loss: float = 0.001
-    """The share of heartbeats that may be lost without an alarm. If a healthy shard is seen to lose more, the detector
-    tolerates three times the observed share instead. It excuses no message that is slow, duplicated, or gone
-    from the history."""
+    """The share of heartbeats that may be lost without an alarm. If a healthy shard is seen to lose more, the
+    detector tolerates three times the observed share instead. It excuses no message that is slow, duplicated,
+    or gone from the history.
+    """
     tolerated_latency_s: float = 0.5
     """A latency below this never raises an alarm, even if it is much higher than usual."""
     page_budget_s: float = 30 * 86400.0
-    """The mean time between false pages of the whole fleet is at least this long. This is a mathematical guarantee."""
+    """The mean time between false pages of the whole fleet is at least this long.
+
+    This is a mathematical guarantee.
+    """
     suspect_budget_s: float = 3600.0
     """The mean time between false SUSPECT states is at least this long. SUSPECT does not page."""
     resolve_hold_s: float = 120.0
-    """An incident resolves when its routes have had no failure for this long, and enough heartbeats without one."""
+    """An incident resolves when its routes have had no failure for this long, and enough heartbeats without
+    one.
+    """
     session_down_s: float = 10.0
     """A test client without a session for longer than this counts as `detached`. The default is longer than a
     node's restart in a rolling deploy. It is 40s if any shard finds its nodes in DNS, which may list a
@@ -216,29 +227,39 @@ class Shard:
     """The nodes of the shard, by name, with their addresses: at most 500. Deliveries are measured between
     every ordered pair of nodes."""
     token_command: tuple[str, ...] = ()
-    """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the user whose id
-    replaces `{user}`. It is started without a shell."""
+    """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the
+    user whose id replaces `{user}`. It is started without a shell.
+    """
     proxy: Secret | None = None
     """The forward proxy to this shard: its URL, or `env` for the one that HTTPS_PROXY, HTTP_PROXY, ALL_PROXY
     and NO_PROXY select. Without this key the shard is reached directly, whatever these variables contain.
     With several URLs, each new session of a test client takes the next one."""
     headers: Mapping[str, Secret] = field(default_factory=dict)
-    """An HTTP header for every HTTP request and websocket handshake. If the value is a secret, name the variable or file that
-    contains it: `X-Token_env = "TOKEN"` or `X-Token_file = "token"`."""
+    """An HTTP header for every HTTP request and websocket handshake. If the value is a secret, name the
+    variable or file that contains it: `X-Token_env = "TOKEN"` or `X-Token_file = "token"`.
+    """
     ca_file: str = ""
-    """A file with certificate authorities, in PEM format, that are trusted for this shard in addition to those of the system. It
-    is read again when it changes."""
+    """A file with certificate authorities, in PEM format, that are trusted for this shard in addition to
+    those of the system. It is read again when it changes.
+    """
     certificate_file: str = ""
-    """The client certificate for this shard, in PEM format, with its chain. It is read again when it changes."""
+    """The client certificate for this shard, in PEM format, with its chain.
+
+    It is read again when it changes.
+    """
     key_file: str = ""
-    """The private key of the client certificate, in PEM format and not encrypted. Not needed if `certificate_file` contains it."""
+    """The private key of the client certificate, in PEM format and not encrypted.
+
+    Not needed if `certificate_file` contains it.
+    """
     functions: tuple[Function, ...] = ()
     """The functions to probe besides text messages. The page "Drivers" lists those of each driver."""
     secrets: Mapping[str, Secret] = field(default_factory=dict)
     """Further secrets that only this driver has."""
     channel_count: int = 2
-    """The number of channels over which the same heartbeats are spread. A chat distributes channels over partitions, and a fault may
-    affect only some. All agents of the shard must have the same number."""
+    """The number of channels over which the same heartbeats are spread. A chat distributes channels over
+    partitions, and a fault may affect only some. All agents of the shard must have the same number.
+    """
     keep_heartbeats_s: float | None = None
     """The age at which canary deletes its heartbeats from the chat. It deletes nothing else. The agent in the
     shard's `region` does that, also for `canary check` and `canary gate`. With the driver `custom`, each
@@ -328,7 +349,10 @@ class Shard:
 
     @property
     def application(self) -> tuple[str, str]:
-        """The names of driver and application. Shards with the same ones share the limits and the bill of a provider."""
+        """The names of driver and application.
+
+        Shards with the same ones share the limits and the bill of a provider.
+        """
         return self.driver.name, self.options.get(self.driver.application_option, self.name)
 
     @property
@@ -371,8 +395,10 @@ class Region:
     watches: tuple[str, ...]
     """The shards to which test clients of this region connect."""
     instances: tuple[str, ...] = ()
-    """Names of further agents that watch from this region beside the first one, each on a machine of its own: `canary run --instance
-    NAME`. Each has its own users and channels. The users and channels of the first agent do not depend on this key."""
+    """Names of further agents that watch from this region beside the first one, each on a machine of its own:
+    `canary run --instance NAME`. Each has its own users and channels. The users and channels of the first
+    agent do not depend on this key.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -380,12 +406,16 @@ class Traces:
     """Settings for traces: the collector that receives them, and the web page that shows them."""
 
     endpoint: str | None = None
-    """The base URL of an OTLP receiver. The default is the environment variable OTEL_EXPORTER_OTLP_ENDPOINT. Without either,
-    traces stay in the journal."""
+    """The base URL of an OTLP receiver. The default is the environment variable OTEL_EXPORTER_OTLP_ENDPOINT.
+    Without either, traces stay in the journal.
+    """
     protocol: str = "http/protobuf"
     """The OTLP transport. The default is the environment variable OTEL_EXPORTER_OTLP_PROTOCOL."""
     successes: float = 0.1
-    """The share of delivered heartbeats whose traces are exported. Traces of failed heartbeats are always exported."""
+    """The share of delivered heartbeats whose traces are exported.
+
+    Traces of failed heartbeats are always exported.
+    """
     view: str = "http://127.0.0.1:16686/trace/{trace_id}"
     """The URL that links to a trace, with the placeholder `{trace_id}`. Empty: no links."""
     short_names: bool = False
@@ -398,8 +428,9 @@ class Metrics:
     """Settings for metrics: on which port Prometheus can read them, or to which collector they are sent."""
 
     listen: str = ""
-    """The address `host:port` on which the agent serves its live page, /metrics, /healthz and /readyz. `:port` stands for all IPv4 and IPv6 addresses of
-    the machine. Empty: it serves nothing."""
+    """The address `host:port` on which the agent serves its live page, /metrics, /healthz and /readyz.
+    `:port` stands for all IPv4 and IPv6 addresses of the machine. Empty: it serves nothing.
+    """
     endpoint: str | None = None
     """The base URL of an OTLP receiver to which metrics are pushed. The default is the environment variable
     OTEL_EXPORTER_OTLP_ENDPOINT. Without either, nothing is pushed."""
@@ -408,10 +439,14 @@ class Metrics:
     interval_s: float = 15.0
     """The interval between two pushes."""
     web_config_file: str = ""
-    """A file in the format of Prometheus's `--web.config.file`, with TLS and passwords for /metrics and the live page."""
+    """A file in the format of Prometheus's `--web.config.file`, with TLS and passwords for /metrics and the
+    live page.
+    """
     external_url: str = ""
-    """The URL at which people open the live page of this agent, for example behind a reverse proxy. Alerts and the pages of other
-    agents link to it. Without it, alerts link to `listen`, unless that is a loopback address."""
+    """The URL at which people open the live page of this agent, for example behind a reverse proxy. Alerts
+    and the pages of other agents link to it. Without it, alerts link to `listen`, unless that is a loopback
+    address.
+    """
     port_fallback: bool = False
     """If true, and another program uses the port of `listen`, the agent takes another port and prints its
     address. Otherwise it does not start. This key counts only if `listen` is a loopback address, because
@@ -435,21 +470,25 @@ class OwnHealth:
     """Settings for the agent itself: the addresses of the other agents, and tests of its own health."""
 
     control: tuple[str, ...] = ()
-    """URLs of reliable servers that do not depend on the shards. If nothing arrives from any shard, the agent tries these first. If
-    none answers either, it reports a fault of its own network instead of a failure of the shards.
-    A server counts only after it has answered once."""
+    """URLs of reliable servers that do not depend on the shards. If nothing arrives from any shard, the agent
+    tries these first. If none answers either, it reports a fault of its own network instead of a failure of
+    the shards. A server counts only after it has answered once.
+    """
     void_alarm_s: float = 60.0
     """The agent alerts about itself if its own faults keep it from testing the chat for longer than this. It
     also does so if the clock of its machine is wrong by seconds for longer than this."""
     peers: tuple[str, ...] = ()
-    """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once, share maintenance and
-    acknowledgements, and page if one of them is silent. The live page
-    and `canary status` show them all. Each agent needs `[metrics] listen`. A password belongs into
-    `~/.netrc`, or into the file that the variable `NETRC` names."""
+    """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once,
+    share maintenance and acknowledgements, and page if one of them is silent. The live page and
+    `canary status` show them all. Each agent needs `[metrics] listen`. A password belongs into `~/.netrc`, or
+    into the file that the variable `NETRC` names.
+    """
 
 
 ALERT_EXPIRES_S = 240.0
-"""When Alertmanager resolves an alert that is not repeated: after three failed posts in a row, as with Prometheus."""
+"""When Alertmanager resolves an alert that is not repeated: after three failed posts in a row, as with
+Prometheus.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -462,7 +501,10 @@ class Destination:
     urls: tuple[Secret, ...]
     """The addresses: one, or all members of an Alertmanager cluster. None for email."""
     secret: Secret | None = None
-    """The signing key of a webhook, or the routing key of PagerDuty. For Alertmanager a bearer token. With `user` a password."""
+    """The signing key of a webhook, or the routing key of PagerDuty.
+
+    For Alertmanager a bearer token. With `user` a password.
+    """
     user: str = ""
     """The user name for Alertmanager's basic authentication, or for the mail server."""
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -472,8 +514,9 @@ class Destination:
     server: str = ""
     """The mail server, as `host:port`."""
     tls: str = "starttls"
-    """How the connection to the mail server is encrypted: after `STARTTLS`, from the beginning (`tls`), or not at all (`none`). The
-    default for port 465 is `tls`."""
+    """How the connection to the mail server is encrypted: after `STARTTLS`, from the beginning (`tls`), or
+    not at all (`none`). The default for port 465 is `tls`.
+    """
     sender: str = ""
     """The address from which email is sent."""
     to: tuple[str, ...] = ()
@@ -481,10 +524,14 @@ class Destination:
     interval_s: float = 60.0
     """The interval between two requests of the URL of a heartbeat."""
     fail: str = ""
-    """What is added to the path of a heartbeat's URL to report that the agent is blind. healthchecks.io documents `/fail`. Without it,
-    nothing is requested while the agent is blind."""
+    """What is added to the path of a heartbeat's URL to report that the agent is blind. healthchecks.io
+    documents `/fail`. Without it, nothing is requested while the agent is blind.
+    """
     expires_s: float = ALERT_EXPIRES_S
-    """When Alertmanager resolves an alert that is not repeated. Scheduled runs need more than the time between two of them."""
+    """When Alertmanager resolves an alert that is not repeated.
+
+    Scheduled runs need more than the time between two of them.
+    """
     repeat_s: float = float("inf")
     """After how long without a message people are reminded of an open incident."""
     headers: Mapping[str, Secret] = field(default_factory=dict)
@@ -537,7 +584,9 @@ class RecurringMaintenance:
     why: str
     """The reason, which is shown while it lasts and in reports."""
     weekdays: tuple[str, ...] = WEEKDAYS
-    """The days on which it begins: names such as `"sunday"` or `"Sun"`, or ranges such as `"monday:friday"`."""
+    """The days on which it begins: names such as `"sunday"` or `"Sun"`, or ranges such as
+    `"monday:friday"`.
+    """
     shards: tuple[str, ...] = ()
     """The shards concerned."""
 
@@ -610,11 +659,17 @@ class Probes:
     """Settings that apply to the tests of all chat functions, such as edits and search."""
 
     listen: str = ""
-    """The address `host:port` on which the agent receives push notifications and webhooks. Empty: it receives none."""
+    """The address `host:port` on which the agent receives push notifications and webhooks.
+
+    Empty: it receives none.
+    """
     url: str = ""
     """The URL at which the chat's servers reach `listen`."""
     period_s: float = 0.0
-    """The shortest period of all functions that have no `period` of their own here. A longer one saves calls, and delays the page."""
+    """The shortest period of all functions that have no `period` of their own here.
+
+    A longer one saves calls, and delays the page.
+    """
     tables: tuple[ProbeSettings, ...] = ()
 
 

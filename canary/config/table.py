@@ -85,7 +85,9 @@ class Reader:
     keys: dict[str, Key] = field(default_factory=dict)
     """Every key that was looked for. The reference documentation is generated from them."""
     written: dict[str, str] = field(default_factory=dict)
-    """Text with values of environment variables -> the same text as written in the file, for messages: a value may be a secret."""
+    """Text with values of environment variables -> the same text as written in the file, for messages: a
+    value may be a secret.
+    """
     warnings: list[Problem] = field(default_factory=list)
     """Values that are valid, and probably not what the operator meant."""
 
@@ -101,7 +103,8 @@ class Reader:
     def expanded(self, value: Any, path: str = "") -> Any:
         """Replace the references to environment variables in all texts of a value, which may be a table or a list.
 
-        `path` is the key of the value, such as `heartbeat.period`. A reference that cannot be replaced is added to `problems`.
+        `path` is the key of the value, such as `heartbeat.period`. A reference that cannot be replaced is
+        added to `problems`.
         """
         if isinstance(value, dict):
             return {key: self.expanded(part, f"{path}.{key}" if path else key) for key, part in value.items()}
@@ -128,7 +131,8 @@ class Reader:
     def line(self, path: str) -> int | None:
         """Return the line number of a key, such as `heartbeat.period`, in the configuration file.
 
-        If the key is not in the file, the result is the line of its table, or None if the table is missing too.
+        If the key is not in the file, the result is the line of its table, or None if the table is missing
+        too.
         """
         while path and path not in self.lines:
             path = path.rpartition(".")[0]
@@ -139,8 +143,8 @@ class Reader:
 class Table:
     """One TOML table, such as `[heartbeat]`, with methods that read its keys.
 
-    If a value is wrong, these methods add a problem to `reader.problems` and return a valid value in its place. So reading
-    continues, and all problems of the file are found at once.
+    If a value is wrong, these methods add a problem to `reader.problems` and return a valid value in its
+    place. So reading continues, and all problems of the file are found at once.
     """
 
     reader: Reader
@@ -164,9 +168,10 @@ class Table:
         return f"{self.path}.{key}" if self.path else key
 
     def note(self, key: str, words: str, default: Any) -> None:
-        """Record a key for the generated reference. The first call for a key counts, because it has the most precise words.
+        """Record a key for the generated reference.
 
-        `words` describes the value, such as `a duration`. `default` is None if the key is required.
+        The first call for a key counts, because it has the most precise words. `words` describes the value,
+        such as `a duration`. `default` is None if the key is required.
         """
         self.reader.keys.setdefault(self._path_of(key), Key(words, default))
 
@@ -187,7 +192,10 @@ class Table:
         return iter(self.values)
 
     def close(self) -> None:
-        """Report each key that no method has read as unknown. Call this after all known keys have been read."""
+        """Report each key that no method has read as unknown.
+
+        Call this after all known keys have been read.
+        """
         for key in sorted(self.values.keys() - self.known):
             self.problem(key, f"unknown key{suggestion(key, self.known)}")
 
@@ -198,7 +206,8 @@ class Table:
     def tables(self, key: str, required: bool = True) -> list["Table"]:
         """Return all TOML tables below `key`: for the key `regions`, for example, `[regions.us]` and `[regions.eu]`.
 
-        If there is none, the method returns an empty list and, with `required`, adds an error to `reader.problems`.
+        If there is none, the method returns an empty list and, with `required`, adds an error to
+        `reader.problems`.
         """
         section = self.section(key, required)
         if self.has(key) and not section.values:
@@ -241,7 +250,10 @@ class Table:
     def texts(
         self, key: str, default: tuple[str, ...] | None, words: str = "a list of texts"
     ) -> tuple[str, ...]:
-        """Return a list of texts. A variable may give the whole list or, unless the list is a command, several of its items."""
+        """Return a list of texts.
+
+        A variable may give the whole list or, unless the list is a command, several of its items.
+        """
         if isinstance(items := self.values.get(key), list) and not key.endswith("command"):
             self.values[key] = [part for item in items for part in self._items(item)]
         values = self._take(key, list, words, None if default is None else list(default))
@@ -288,8 +300,8 @@ class Table:
     def driver(self, key: str, default: str) -> Capabilities:
         """Return the capabilities of the driver that `key` names, or of the driver `default` if the key is missing.
 
-        A driver that does not exist or cannot be loaded is reported, and replaced by `default`. All other keys of this
-        table are then accepted, because only that driver could check them.
+        A driver that does not exist or cannot be loaded is reported, and replaced by `default`. All other
+        keys of this table are then accepted, because only that driver could check them.
         """
         drivers = self.reader.drivers
         name = self.choice(key, tuple(drivers), default, driver_suggestion)
@@ -426,9 +438,9 @@ class Table:
     def secret(self, key: str, check: Callable[[str], str] = str) -> Secret:
         """Return the secret in the variable that `KEY_env` names, or in the file that `KEY_file` names.
 
-        Unless exactly one of these keys is given, a problem is reported and the secret is empty. A secret from a file
-        changes when the file changes. `check` returns the secret, perhaps converted, and raises ValueError if it is
-        invalid.
+        Unless exactly one of these keys is given, a problem is reported and the secret is empty. A secret
+        from a file changes when the file changes. `check` returns the secret, perhaps converted, and raises
+        ValueError if it is invalid.
         """
         env_key, file_key = f"{key}_env", f"{key}_file"
         self.known |= {key, env_key, file_key}
@@ -531,9 +543,10 @@ def trimmed(text: str) -> str:
 
 
 def _from_text(text: str, kind: type | tuple[type, ...]) -> Any:
-    """Convert a text that variables gave to a number or a list, if `kind` asks for one. Return the text itself if that fails.
+    """Convert a text that variables gave to a number or a list, if `kind` asks for one.
 
-    A list is written as in TOML or JSON, or as items with commas or line ends between them.
+    Return the text itself if that fails. A list is written as in TOML or JSON, or as items with commas or
+    line ends between them.
     """
     plain = trimmed(text)
     if kind is list and not plain.startswith("["):
@@ -609,8 +622,8 @@ def is_target(text: str) -> bool:
 def syntax_problem(error: tomllib.TOMLDecodeError, document: str = "") -> Problem:
     """Convert a TOML syntax error in `document` to a `Problem` with its line and a remedy.
 
-    Typographic quotes and non-breaking spaces, which word processors and web pages insert, are named as the cause if the
-    line contains them.
+    Typographic quotes and non-breaking spaces, which word processors and web pages insert, are named as the
+    cause if the line contains them.
     """
     text = str(error)
     # tomllib gives the line only within its message.
@@ -628,8 +641,8 @@ def syntax_problem(error: tomllib.TOMLDecodeError, document: str = "") -> Proble
 def key_lines(text: str) -> dict[str, int]:
     """Return the line of each key in a TOML text, such as `{"heartbeat.period": 12}`, because tomllib keeps no positions.
 
-    Only table headers and lines that begin with `key =` are found. The keys of a list of tables are also there with the
-    number of their table, as in `login[0].post`.
+    Only table headers and lines that begin with `key =` are found. The keys of a list of tables are also
+    there with the number of their table, as in `login[0].post`.
     """
     header = re.compile(r"\s*\[+([^\[\]]+)\]+\s*(#.*)?$")
     assignment = re.compile(r"""\s*([A-Za-z0-9_."'-]+(?:\s*\.\s*[A-Za-z0-9_"'-]+)*)\s*=""")

@@ -1,7 +1,7 @@
 """Reads times of day, weekdays and time zones as people, cron and Alertmanager write them: "2:30 pm", "Sat", "monday:friday".
 
-Time zones have the names of the tz database, such as `Europe/Berlin`; the error for another spelling suggests one.
-Also finds the moments at which recurring maintenance begins.
+Time zones have the names of the tz database, such as `Europe/Berlin`; the error for another spelling suggests
+one. Also finds the moments at which recurring maintenance begins.
 """
 
 import re
@@ -14,7 +14,9 @@ from zoneinfo import ZoneInfo, available_timezones
 from canary.config.records import WEEKDAYS, RecurringMaintenance
 
 AHEAD_DAYS = 8
-"""How far the begins of recurring maintenance are searched, ahead and back: a week, and a day for time zones."""
+"""How far the begins of recurring maintenance are searched, ahead and back: a week, and a day for time
+zones.
+"""
 
 TIME_OF_DAY = re.compile(
     r"(?P<hour>\d\d?)(?::(?P<minute>\d\d)(?::00)?)?\s*(?:(?P<half>[ap])\.?m\.?)?", re.ASCII | re.IGNORECASE
@@ -49,14 +51,23 @@ ABBREVIATIONS = {
     "PT PST PDT": "America/Los_Angeles",
     "BRT": "America/Sao_Paulo",
 }
-"""Usual abbreviations -> the zones that they may mean. They are not accepted: most are ambiguous, or apply to half of the year."""
+"""Usual abbreviations -> the zones that they may mean.
+
+They are not accepted: most are ambiguous, or apply to half of the year.
+"""
 
 OFFSET = re.compile(r"(?:UTC|GMT)?\s*([+-])(\d\d?)(?::?00)?", re.ASCII | re.IGNORECASE)
-"""An offset of whole hours. It is not accepted, because `UTC+2` is east of Greenwich for people and west of it in the variable TZ."""
+"""An offset of whole hours.
+
+It is not accepted, because `UTC+2` is east of Greenwich for people and west of it in the variable TZ.
+"""
 
 
 def time_of_day(text: str) -> time:
-    """Convert a text such as "02:30", "2:30", "14:00:00" or "2 pm" to a time. Raises ValueError for any other text."""
+    """Convert a text such as "02:30", "2:30", "14:00:00" or "2 pm" to a time.
+
+    Raises ValueError for any other text.
+    """
     match = TIME_OF_DAY.fullmatch(text.strip())
     if match and (match["minute"] or match["half"]):  # a number alone is not accepted
         hour = int(match["hour"])
@@ -73,10 +84,11 @@ def time_of_day(text: str) -> time:
 
 
 def time_zone(name: str) -> tzinfo:
-    """Return the time zone with this name, such as `Europe/Berlin`. Case does not matter, and a space may replace `_`.
+    """Return the time zone with this name, such as `Europe/Berlin`.
 
-    A colon may precede the name, as in the variable TZ. `UTC` also works on a machine without a tz database. Raises
-    ValueError if there is no such zone, with a suggestion where one is certain.
+    Case does not matter, and a space may replace `_`. A colon may precede the name, as in the variable TZ.
+    `UTC` also works on a machine without a tz database. Raises ValueError if there is no such zone, with a
+    suggestion where one is certain.
     """
     plain = name.strip().removeprefix(":").replace(" ", "_")
     if plain.upper() in ("UTC", "Z"):
@@ -89,7 +101,10 @@ def time_zone(name: str) -> tzinfo:
     if not known:
         remedy = "this machine has no tz database: install the package tzdata, or write UTC"
     elif (offset := OFFSET.fullmatch(name.strip())) and (fixed := known.get(_fixed_zone(offset))):
-        remedy = f'name a place, like "Europe/Berlin", or write "{fixed}", in which the sign is reversed, for this offset all year'
+        remedy = (
+            f'name a place, like "Europe/Berlin", or write "{fixed}", in which the sign is reversed, '
+            "for this offset all year"
+        )
     elif meant := _meant_zones(plain.lower(), known):
         remedy = f"did you mean {' or '.join(f'`{zone}`' for zone in meant)}?"
     else:
@@ -119,7 +134,8 @@ def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
 def moment(text: str, now_wall: float) -> float:
     """Convert a time with its time zone to Unix time: "2026-12-24T02:00+01:00", or "2026-12-24 2:00 Europe/Berlin".
 
-    A time without a date, such as "02:00 UTC", is the next such time after `now_wall`. Raises ValueError for any other text.
+    A time without a date, such as "02:00 UTC", is the next such time after `now_wall`. Raises ValueError for
+    any other text.
     """
     remedy = 'write it like "2026-12-24T02:00Z", "2026-12-24 02:00 Europe/Berlin" or "02:00 UTC"'
     with suppress(ValueError):
@@ -167,7 +183,8 @@ def _weekday(word: str, text: str) -> int:
 def begins(recurring: RecurringMaintenance, around_wall: float) -> Iterator[datetime]:
     """Yield the begins of recurring maintenance within AHEAD_DAYS of a Unix time, in order.
 
-    A time of day that a change to summer time skips is replaced by the one an hour later. Of a time that occurs twice the first counts.
+    A time of day that a change to summer time skips is replaced by the one an hour later. Of a time that
+    occurs twice the first counts.
     """
     zone = time_zone(recurring.time_zone)
     start = time_of_day(recurring.start)

@@ -6,7 +6,8 @@
     ${NAME:+other}     `other` if the variable is set and not empty, else nothing
     $${                the text `${`
 
-Without the colon, an empty variable counts as set. `${env:NAME}`, as the OpenTelemetry Collector writes it, equals `${NAME}`.
+Without the colon, an empty variable counts as set. `${env:NAME}`, as the OpenTelemetry Collector writes it,
+equals `${NAME}`.
 """
 
 import re
@@ -17,16 +18,20 @@ NAME = r"[A-Za-z_][A-Za-z0-9_]*"
 REFERENCE = re.compile(
     rf"\$\$\{{|\$\{{(?:(?:env:)?(?P<name>{NAME})(?:(?P<sign>:?[-=?+])(?P<word>(?:[^{{}}]|\{{[^{{}}]*\}})*))?\}})?"
 )
-"""Every `${`. The group `name` is missing if no valid reference follows. `word` may contain one further level of braces."""
+"""Every `${`.
+
+The group `name` is missing if no valid reference follows. `word` may contain one further level of braces.
+"""
 
 OTHER_SPELLING = re.compile(r"(?<!\$)\$(?:env:|\()?([A-Z_][A-Z0-9_]+)\b|%([A-Z_][A-Z0-9_]+)%")
 """`$NAME` of shells, `$(NAME)` of Kubernetes, and `$env:NAME` and `%NAME%` of Windows."""
 
 
 def expand(text: str, environ: Mapping[str, str]) -> str:
-    """Return `text` with its references replaced. The values of variables are not searched for further references.
+    """Return `text` with its references replaced.
 
-    Raises ValueError if a required variable is not set or not UTF-8, or if a `${` begins no valid reference.
+    The values of variables are not searched for further references. Raises ValueError if a required variable
+    is not set or not UTF-8, or if a `${` begins no valid reference.
     """
     return REFERENCE.sub(lambda reference: _replacement(reference, environ), text)
 
@@ -37,7 +42,8 @@ def _replacement(reference: re.Match[str], environ: Mapping[str, str]) -> str:
     name, sign, word = reference["name"], reference["sign"] or "", reference["word"]
     if name is None:
         raise ValueError(
-            "`${` begins no valid variable; write `${NAME}` or `${NAME:-default}`, or `$${` for the text `${` itself"
+            "`${` begins no valid variable; write `${NAME}` or `${NAME:-default}`, "
+            "or `$${` for the text `${` itself"
         )
     value = environ.get(name, "")
     is_set = bool(value) if sign.startswith(":") else name in environ

@@ -1,7 +1,7 @@
 """Tests whether a driver keeps its duties: one check for each duty of a `canary.drivers.Driver`, on a real server.
 
-The checks use only the driver interface and the driver's `Capabilities`, and contain no chat protocol. The shard must be
-healthy, because a check cannot distinguish a fault of the server from one of the driver.
+The checks use only the driver interface and the driver's `Capabilities`, and contain no chat protocol. The
+shard must be healthy, because a check cannot distinguish a fault of the server from one of the driver.
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,7 +16,10 @@ from canary.drivers import OwnFault
 from canary.errors import innermost_errors
 
 Check = Callable[[Rig], Awaitable[str]]
-"""An async function that tests one duty and returns what it observed. `canary.conformance.healthy` states the rules."""
+"""An async function that tests one duty and returns what it observed.
+
+`canary.conformance.healthy` states the rules.
+"""
 
 CHECKS: tuple[Check, ...] = (
     healthy.prepare,
@@ -98,8 +101,8 @@ def duty_of(check: Check) -> str:
 async def verify_reachable(rig: Rig) -> None:
     """Connect to the shard and create the users and channels, to show that the checks can run at all.
 
-    Raises AttachError if the server refuses or does not answer, and OwnFault if this machine cannot connect. Neither proves
-    that the driver is faulty.
+    Raises AttachError if the server refuses or does not answer, and OwnFault if this machine cannot connect.
+    Neither proves that the driver is faulty.
     """
     async with rig.opened(*rig.members):
         pass

@@ -53,10 +53,14 @@ from canary.drivers import (
 from canary.events import Canary, Heartbeat, Oracle
 
 SILENT_S = 30.0
-"""Timeout until a session on which nothing arrives must have ended. The slowest client in common use takes 35 s."""
+"""Timeout until a session on which nothing arrives must have ended.
+
+The slowest client in common use takes 35 s.
+"""
 CANCELLED_AFTER_S = (0.0, 0.002, 0.01, 0.03, 0.06, 0.1, 0.15, 0.25)
-"""When calls are cancelled. With each piece of data from the driver delayed by 30 ms, these times reach from the first
-connection to the end of `attach`."""
+"""When calls are cancelled. With each piece of data from the driver delayed by 30 ms, these times reach from
+the first connection to the end of `attach`.
+"""
 SETTLED_S = 3.0
 """Timeout until the tasks and connections of a cancelled call must be gone, at both ends."""
 
@@ -64,8 +68,8 @@ SETTLED_S = 3.0
 async def sent_once(rig: Rig) -> str:
     """Check that the driver never sends the same message twice.
 
-    One message is dropped on its way to the chat server, and must not arrive later. For another message, the connection
-    is cut before the server answers, and `send` must raise SendUnanswered.
+    One message is dropped on its way to the chat server, and must not arrive later. For another message, the
+    connection is cut before the server answers, and `send` must raise SendUnanswered.
     """
     canary = rig.spare(0)
     async with (
@@ -82,8 +86,8 @@ async def sent_once(rig: Rig) -> str:
         ending = await rig.try_to_send(driver, sender, unanswered)
         if not isinstance(ending, SendUnanswered):
             raise CheckFailed(
-                "the chat received the heartbeat and the connection broke before the answer; expected SendUnanswered, "
-                f"but {outcome_text(ending)}"
+                "the chat received the heartbeat and the connection broke before the answer; "
+                f"expected SendUnanswered, but {outcome_text(ending)}"
             )
         await trio.sleep(QUIET_S)
         if reader.copies(lost.id) or len(reader.copies(unanswered.id)) > 1:
@@ -134,8 +138,8 @@ async def silent_session(rig: Rig) -> str:
 async def cancelled(rig: Rig) -> str:
     """Check that the driver's `attach` and `send` leave no task and no socket behind when they are cancelled.
 
-    Each of them is cancelled at eight different moments, up to 0.25 s after the call. The driver must still work
-    afterwards.
+    Each of them is cancelled at eight different moments, up to 0.25 s after the call. The driver must still
+    work afterwards.
     """
     tasks = _task_count()
     async with rig.tampered(rig.spare(0)) as (driver, canary, network):
@@ -165,14 +169,17 @@ def _task_count() -> int:
 
 
 async def _becomes_true(condition: Callable[[], bool]) -> bool:
-    """Return whether `condition()` becomes true within SETTLED_S. A server needs a moment to notice a closed connection."""
+    """Return whether `condition()` becomes true within SETTLED_S.
+
+    A server needs a moment to notice a closed connection.
+    """
     give_up_at = trio.current_time() + SETTLED_S
     while not condition() and trio.current_time() < give_up_at:  # noqa: ASYNC110 - there is no event to wait for
         await trio.sleep(0.05)
     return condition()
 
 
-# --- wrong addresses and secrets -----------------------------------------------------------------------------------
+# --- wrong addresses and secrets ----------------------------------------------------------------------------
 
 
 async def nobody_there(rig: Rig) -> str:
@@ -293,7 +300,7 @@ async def _answer(answer: bytes, stream: trio.SocketStream) -> None:
         await _read_all(stream)
 
 
-# --- changed and invalid data --------------------------------------------------------------------------------------
+# --- changed and invalid data -------------------------------------------------------------------------------
 
 
 async def altered(rig: Rig) -> str:
@@ -322,10 +329,11 @@ async def altered(rig: Rig) -> str:
 async def strange_words_at_attach(rig: Rig) -> str:
     """Check that the driver's `attach` raises AttachError if the server sends invalid data.
 
-    `attach` must succeed again once the data is valid. The check tries nine kinds of invalid data, such as truncated
-    data and an HTML page.
+    `attach` must succeed again once the data is valid. The check tries nine kinds of invalid data, such as
+    truncated data and an HTML page.
     """
-    # No case sends while another attaches. Its heartbeat would be invalid data that the attach does not need and may skip.
+    # No case sends while another attaches. Its heartbeat would be invalid data that the attach does not need
+    # and may skip.
     attaching, all_attached = set(MALFORMATIONS), trio.Event()
 
     async def case(malformation: Malformation, canary: Canary) -> str:
@@ -351,8 +359,8 @@ async def strange_words_at_attach(rig: Rig) -> str:
 async def strange_words_on_a_session(rig: Rig) -> str:
     """Check that a session ignores invalid data from the chat server, or raises SessionEnded.
 
-    The session must never return a message that was not sent. After invalid data, it must receive the next valid
-    message or end within 30 s.
+    The session must never return a message that was not sent. After invalid data, it must receive the next
+    valid message or end within 30 s.
     """
 
     async def case(malformation: Malformation, sender: Canary) -> str:
@@ -381,7 +389,8 @@ async def strange_words_on_a_session(rig: Rig) -> str:
 async def strange_answers_to_a_send(rig: Rig) -> str:
     """Check that the driver's `send` raises SendUnanswered if the chat server's answer is invalid.
 
-    An invalid answer neither accepts nor refuses the message. The driver must be able to send the next message.
+    An invalid answer neither accepts nor refuses the message. The driver must be able to send the next
+    message.
     """
 
     async def case(malformation: Malformation, canary: Canary) -> str:
@@ -402,8 +411,9 @@ async def strange_answers_to_a_send(rig: Rig) -> str:
 async def strange_answers_to_a_look(rig: Rig) -> str:
     """Check that the driver's methods `stored` and `replayed` raise LookFailed if the chat server's answer is invalid.
 
-    Both methods look up sent messages in the chat. After an invalid answer, they must not report a message as missing,
-    because canary would then report that the chat service lost it. `has_all` must not confirm a message that was never sent.
+    Both methods look up sent messages in the chat. After an invalid answer, they must not report a message as
+    missing, because canary would then report that the chat service lost it. `has_all` must not confirm a
+    message that was never sent.
     """
     if not rig.driver.oracles:
         raise NotTestable("`Capabilities.oracles` is empty")
@@ -431,8 +441,8 @@ async def strange_answers_to_a_look(rig: Rig) -> str:
 
 
 async def _run_malformations(rig: Rig, case: Callable[[Malformation, Canary], Awaitable[str]]) -> str:
-    # `case` is called once for each kind of invalid data. The result counts what it returned, such as `2 ended, 1 skipped`.
-    # The cases run at the same time, so each needs a canary of its own.
+    # `case` is called once for each kind of invalid data. The result counts what it returned, such as
+    # `2 ended, 1 skipped`. The cases run at the same time, so each needs a canary of its own.
     cases = {
         malformation.name: partial(case, malformation, canary)
         for malformation, canary in zip(MALFORMATIONS, rig.spares(len(MALFORMATIONS)), strict=True)

@@ -1,8 +1,8 @@
 """Checks of a driver while the chat and the network are healthy.
 
-Each check tests one duty of the driver. It returns a short text about what was observed. It raises CheckFailed if the
-driver does not keep the duty, and NotTestable if this shard or this protocol cannot show whether it does. Any other
-exception comes from the driver and is a failure, too.
+Each check tests one duty of the driver. It returns a short text about what was observed. It raises
+CheckFailed if the driver does not keep the duty, and NotTestable if this shard or this protocol cannot show
+whether it does. Any other exception comes from the driver and is a failure, too.
 
 A docstring begins with `Check that`, followed by the duty. `canary driver-check` prints it after a failure.
 """
@@ -60,8 +60,8 @@ async def prepare(rig: Rig) -> str:
 async def attach(rig: Rig) -> str:
     """Check that every session reports its server, build and unique connection id, and when data last arrived.
 
-    The check opens one session at each configured address. The time of the last data, `alive_at`, must be between the moment
-    when the check asked the driver for the session and the present.
+    The check opens one session at each configured address. The time of the last data, `alive_at`, must be
+    between the moment when the check asked the driver for the session and the present.
     """
     connections = set()
     async with rig.opened(*rig.members) as driver:
@@ -85,7 +85,8 @@ async def attach(rig: Rig) -> str:
 async def attached_means_watching(rig: Rig) -> str:
     """Check that the driver's `attach` opens a session only after the server has confirmed every subscription.
 
-    The check delays the driver's requests and sends a message as soon as the session is open. This message must arrive.
+    The check delays the driver's requests and sends a message as soon as the session is open. This message
+    must arrive.
     """
     sender, receiver = rig.members[0], rig.spare(0)
     async with rig.opened(sender, receiver) as direct, rig.tampered(receiver) as (driver, canary, network):
@@ -127,11 +128,12 @@ async def delivery(rig: Rig) -> str:
 async def dates(rig: Rig) -> str:
     """Check that the driver reports correct times for sent and received messages.
 
-    `Accepted.at` is the time at which the server confirmed a message, and `Receipt.at` the time at which the message
-    arrived. Both must lie between the call of `send` and the moment at which the driver returns them. An error of up to
-    50 ms is allowed.
+    `Accepted.at` is the time at which the server confirmed a message, and `Receipt.at` the time at which the
+    message arrived. Both must lie between the call of `send` and the moment at which the driver returns them.
+    An error of up to 50 ms is allowed.
     """
-    # The driver may use times from the kernel, whose clock can differ by this much from the clock of this process.
+    # The driver may use times from the kernel, whose clock can differ by this much from the clock of this
+    # process.
     sender, receiver = rig.members[0], rig.members[-1]
     latencies = []
     async with rig.opened(sender, receiver) as driver, rig.hearing(driver, receiver) as reader:
@@ -175,8 +177,8 @@ async def outsiders(rig: Rig) -> str:
 async def identity(rig: Rig) -> str:
     """Check that the driver reports the correct server name for each session, sent message and lookup.
 
-    The configuration contains the address and the name of each server. The driver must report the name of the server to which
-    the canary connects.
+    The configuration contains the address and the name of each server. The driver must report the name of the
+    server to which the canary connects.
     """
     named = [canary for canary in rig.members if canary.node]
     if not named:
@@ -195,14 +197,15 @@ async def identity(rig: Rig) -> str:
     return ", ".join(canary.node for canary in named)
 
 
-# --- lookups -------------------------------------------------------------------------------------------------------
+# --- lookups ------------------------------------------------------------------------------------------------
 
 
 async def stored(rig: Rig) -> str:
     """Check that the driver's lookup `stored` finds every message that was sent, and no other message.
 
-    The lookup searches the chat's message store, in which a message may take up to 10 s to appear. The check tests the
-    lookup at each configured address of the chat service. If the driver has `recent`, that must return them too, intact.
+    The lookup searches the chat's message store, in which a message may take up to 10 s to appear. The check
+    tests the lookup at each configured address of the chat service. If the driver has `recent`, that must
+    return them too, intact.
     """
     return await _check_lookup(rig, Oracle.STORED)
 
@@ -210,9 +213,10 @@ async def stored(rig: Rig) -> str:
 async def replayed(rig: Rig) -> str:
     """Check that the driver's lookup `replayed` finds every message that was sent, and no other message.
 
-    The lookup searches the replay: the missed messages that the chat sends to a client when it connects again. A
-    message may take up to 10 s to appear there. The check tests the lookup at each configured address of the chat
-    service. If the driver has `has_all`, that must not confirm a message that was never sent.
+    The lookup searches the replay: the missed messages that the chat sends to a client when it connects
+    again. A message may take up to 10 s to appear there. The check tests the lookup at each configured
+    address of the chat service. If the driver has `has_all`, that must not confirm a message that was never
+    sent.
     """
     return await _check_lookup(rig, Oracle.REPLAYED)
 
@@ -247,7 +251,8 @@ async def _check_recent(driver: HeartbeatSearch, asker: Canary, sent: Sequence[H
     assert not isinstance(found, DriverError), "no error is expected, so each is raised"
     if missing := {heartbeat.id for heartbeat in sent} - {one.id for one in found if one.intact and one.body}:
         raise CheckFailed(
-            f"`recent` does not return {len(missing)} of {len(sent)} intact and with their body, such as {min(missing)}"
+            f"`recent` does not return {len(missing)} of {len(sent)} intact and with their body, "
+            f"such as {min(missing)}"
         )
     return "; `recent` returned all"
 
@@ -289,14 +294,15 @@ def _require(rig: Rig, oracle: Oracle) -> None:
         raise NotTestable(f"`{oracle.value}` is not in `Capabilities.oracles`")
 
 
-# --- sessions and sends --------------------------------------------------------------------------------------------
+# --- sessions and sends -------------------------------------------------------------------------------------
 
 
 async def repeat(rig: Rig) -> str:
     """Check that the driver declares correctly what the chat service does with a message that is sent twice.
 
-    The driver declares in `Capabilities.repeat` whether the service refuses the second copy, accepts but ignores it, or
-    delivers it too. The check calls `send` twice with one message, and counts the copies that arrive.
+    The driver declares in `Capabilities.repeat` whether the service refuses the second copy, accepts but
+    ignores it, or delivers it too. The check calls `send` twice with one message, and counts the copies that
+    arrive.
     """
     sender, receiver = rig.members[0], rig.members[-1]
     async with rig.opened(sender, receiver) as driver, rig.hearing(driver, receiver) as reader:
@@ -313,7 +319,8 @@ async def repeat(rig: Rig) -> str:
     observed = outcomes.get((type(again), copies))
     if observed is not rig.driver.repeat:
         raise CheckFailed(
-            f"`Capabilities.repeat` is {rig.driver.repeat.value}, but {outcome_text(again)}; {copies} received"
+            f"`Capabilities.repeat` is {rig.driver.repeat.value}, but {outcome_text(again)}; "
+            f"{copies} received"
         )
     return observed.value
 
@@ -331,8 +338,8 @@ async def reconnect(rig: Rig) -> str:
 async def two_sessions(rig: Rig) -> str:
     """Check that a client with two open sessions receives every message on both.
 
-    When one session is closed, the other must still receive messages. Their connection ids must differ. `stop_receipts` must
-    end the reading of a session.
+    When one session is closed, the other must still receive messages. Their connection ids must differ.
+    `stop_receipts` must end the reading of a session.
     """
     sender, receiver = rig.members[0], rig.members[-1]
     async with rig.opened(sender, receiver) as driver, rig.hearing(driver, receiver) as old:

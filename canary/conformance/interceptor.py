@@ -1,11 +1,12 @@
 """A network that delays, changes or drops the data between a driver and a chat server.
 
-`InterceptingNetwork` stands between the driver and the real network. It handles data in pieces: the body of an HTTP
-response, a frame of a websocket, or, on any other stream, the bytes of one read. It contains no chat protocol.
+`InterceptingNetwork` stands between the driver and the real network. It handles data in pieces: the body of
+an HTTP response, a frame of a websocket, or, on any other stream, the bytes of one read. It contains no chat
+protocol.
 
-For `https` addresses, this module makes the TLS connection to the chat itself, so that it can read and change the data.
-So the driver must be given the addresses without TLS, as `url_without_tls` returns them. A driver that starts TLS on an open
-stream calls `start_tls` of that stream.
+For `https` addresses, this module makes the TLS connection to the chat itself, so that it can read and change
+the data. So the driver must be given the addresses without TLS, as `url_without_tls` returns them. A driver
+that starts TLS on an open stream calls `start_tls` of that stream.
 """
 
 import ssl
@@ -34,11 +35,17 @@ It may raise ConnectionCut or DataWithheld.
 
 
 class ConnectionCut(Exception):
-    """Raised by `InterceptingNetwork.spoil` to break the connection. The driver first receives half of the piece."""
+    """Raised by `InterceptingNetwork.spoil` to break the connection.
+
+    The driver first receives half of the piece.
+    """
 
 
 class DataWithheld(Exception):
-    """Raised by `InterceptingNetwork.spoil` to withhold a piece from the driver. The connection stays open."""
+    """Raised by `InterceptingNetwork.spoil` to withhold a piece from the driver.
+
+    The connection stays open.
+    """
 
 
 def unchanged(words: bytes) -> bytes:
@@ -67,8 +74,8 @@ def url_without_tls(url: str) -> str:
 class InterceptingNetwork:
     """A `canary.drivers.network.Network` that can delay, change or drop the data between a driver and a server.
 
-    `network` makes the real connections. `urls` are the addresses of the chat; those with `https` are reached by TLS. The
-    attributes control what happens to the data, and may be changed while connections are open.
+    `network` makes the real connections. `urls` are the addresses of the chat; those with `https` are reached
+    by TLS. The attributes control what happens to the data, and may be changed while connections are open.
     """
 
     def __init__(self, network: Network, urls: Iterable[str]) -> None:
@@ -79,11 +86,13 @@ class InterceptingNetwork:
         self.spoil_after: dict[str, Spoil] = {}
         """Text -> the function for the data that the chat sends after the driver has sent this text.
 
-        It applies to the response of an HTTP request, or to the rest of any other connection. Each entry is used once.
+        It applies to the response of an HTTP request, or to the rest of any other connection. Each entry is
+        used once.
         """
         self.lost: set[str] = set()
-        """Data from the driver that contains one of these texts is dropped, and its connection breaks. Each text is
-        used once."""
+        """Data from the driver that contains one of these texts is dropped, and its connection breaks. Each
+        text is used once.
+        """
         self.leads_to: Address | None = None
         """If set, new connections and requests go to this address, whatever address the driver asks for."""
         self.spoilt = trio.Event()
@@ -120,14 +129,18 @@ class InterceptingNetwork:
     def way(self, url: httpx.URL) -> httpx.URL:
         """Return the URL to which the driver's request for `url` is really sent.
 
-        It is at the address `leads_to` if that is set. Otherwise it is `url`, with `https` if the chat uses it.
+        It is at the address `leads_to` if that is set. Otherwise it is `url`, with `https` if the chat uses
+        it.
         """
         if self.leads_to is not None:
             return url.copy_with(host=self.leads_to[0], port=self.leads_to[1])
         return url.copy_with(scheme="https") if address_of(str(url)) in self._secure else url
 
     def loses(self, said: str) -> bool:
-        """Return True if the driver's data contains a text of `lost`, and so must be dropped. Remove the texts found from `lost`."""
+        """Return True if the driver's data contains a text of `lost`, and so must be dropped.
+
+        Remove the texts found from `lost`.
+        """
         found = {text for text in self.lost if text in said}
         self.lost -= found
         return bool(found)
@@ -140,8 +153,8 @@ class InterceptingNetwork:
     def heard(self, words: bytes, spoil: Spoil | None, is_said: bool = True) -> bytes:
         """Return what the driver receives. Raises ConnectionCut or DataWithheld.
 
-        `spoil` is None for `self.spoil`. `is_said` is False for the handshake and the control frames of a websocket: they
-        can be withheld, but not changed.
+        `spoil` is None for `self.spoil`. `is_said` is False for the handshake and the control frames of a
+        websocket: they can be withheld, but not changed.
         """
         spoil = spoil or self.spoil
         if not words or not (is_said or spoil is withhold):
@@ -295,7 +308,10 @@ class _Piece:
 
 
 class _Splitter:
-    """Splits the bytes that the side `reader` of a websocket receives into pieces. Other streams are not split."""
+    """Splits the bytes that the side `reader` of a websocket receives into pieces.
+
+    Other streams are not split.
+    """
 
     def __init__(self, reader: Side) -> None:
         self._opening: bytes | None = b""

@@ -8,7 +8,10 @@ from dataclasses import dataclass
 
 from canary.conformance.interceptor import Spoil, cut_connection
 
-ERROR_PAGE = b"<!doctype html><html><head><title>502 Bad Gateway</title></head><body><h1>502 Bad Gateway</h1></body></html>"
+ERROR_PAGE = (
+    b"<!doctype html><html><head><title>502 Bad Gateway</title></head><body><h1>502 Bad "
+    b"Gateway</h1></body></html>"
+)
 JSON_STRING = re.compile(rb'"[^"]*"(?=\s*[,}\]])')
 """A JSON string that is a value or an element of a list, never a key."""
 JSON_NUMBER = re.compile(rb"(?<=[:\[,])\s*-?\d+(\.\d+)?(?=\s*[,}\]])")

@@ -52,7 +52,8 @@ async def probe_interface(rig: Rig) -> str:
 async def probes_are_no_heartbeats(rig: Rig) -> str:
     """Check that a session for heartbeats ignores the message of a probe.
 
-    The check posts such a message in a channel of heartbeats. Only the heartbeat that follows it may be received.
+    The check posts such a message in a channel of heartbeats. Only the heartbeat that follows it may be
+    received.
     """
     known = FUNCTIONS.keys() & rig.driver.functions  # `probe_interface` reports the others
     if not any(Post in needs_of(FUNCTIONS[name], deletes=False).actions for name in known):

@@ -1,7 +1,7 @@
 """The test environment of the driver checks: a shard with canaries, and functions that call the driver with a timeout.
 
-It calls the driver only through the interface in `canary.drivers`. Each call ends in a value, in an error that the
-interface allows there, or in CheckFailed.
+It calls the driver only through the interface in `canary.drivers`. Each call ends in a value, in an error
+that the interface allows there, or in CheckFailed.
 """
 
 import sys
@@ -49,22 +49,29 @@ PERIOD_S = 1.0
 """The heartbeat period that the driver is given."""
 
 ATTACH_S = 30.0
-"""Timeout of `attach`. Connection, handshake and greeting take at most 5 s each, so a driver that needs longer hangs."""
+"""Timeout of `attach`.
+
+Connection, handshake and greeting take at most 5 s each, so a driver that needs longer hangs.
+"""
 CALL_S = 15.0
-"""Timeout of a send or a lookup. A later answer is useless, because the heartbeat's deadline and the time for lookups
-are over."""
+"""Timeout of a send or a lookup. A later answer is useless, because the heartbeat's deadline and the time for
+lookups are over.
+"""
 HEAR_S = 5.0
 """Timeout from the acknowledgement of a heartbeat until it is received: the default deadline of a fleet."""
 LEAVE_S = 10.0
 """Timeout of closing a session."""
 
 CLOCK_S = 0.05
-"""Tolerance when times are compared. Drivers convert times that the kernel reports, and two clocks of one machine may
-differ by this much."""
+"""Tolerance when times are compared. Drivers convert times that the kernel reports, and two clocks of one
+machine may differ by this much.
+"""
 QUIET_S = 1.0
 """How long to wait for a copy that must not arrive, after all expected receivers have the heartbeat."""
 LAG_S = 10.0
-"""How long a message store may lag before it must have an acknowledged heartbeat: as long as a fleet repeats lookups."""
+"""How long a message store may lag before it must have an acknowledged heartbeat: as long as a fleet repeats
+lookups.
+"""
 SINCE_S = 5.0
 """How far before the oldest heartbeat a replay starts, as in a fleet."""
 ROUNDS = 5
@@ -123,7 +130,10 @@ class SessionReader:
         self.session = as_direct(self.session)
 
     async def listen(self) -> None:
-        """Read the session until it ends or `stop` is called. Raises CheckFailed if the reading ends for no such reason."""
+        """Read the session until it ends or `stop` is called.
+
+        Raises CheckFailed if the reading ends for no such reason.
+        """
         ON_SILENCE.set(_end_at_silence)
         try:
             await as_direct(self.session).pass_receipts(self._keep)
@@ -135,7 +145,10 @@ class SessionReader:
         self._wake()
 
     async def stop(self) -> None:
-        """Make `listen` return, as the fleet does with a replaced session. Raises CheckFailed if that takes 5 s."""
+        """Make `listen` return, as the fleet does with a replaced session.
+
+        Raises CheckFailed if that takes 5 s.
+        """
         self._is_stopping = True
         as_direct(self.session).stop_receipts()
         if not await self.wait(lambda: self._is_stopped):
@@ -165,7 +178,10 @@ class SessionReader:
         return condition()
 
     async def hear(self, *sent: AcceptedHeartbeat) -> None:
-        """Wait until all of `sent` have arrived. Raises CheckFailed if one is missing after HEAR_S or at the end of the session."""
+        """Wait until all of `sent` have arrived.
+
+        Raises CheckFailed if one is missing after HEAR_S or at the end of the session.
+        """
 
         def missing() -> list[AcceptedHeartbeat]:
             return [one for one in sent if not self.copies(one.id)]
@@ -196,7 +212,10 @@ def shape_text(sent: AcceptedHeartbeat) -> str:
 
 
 class RateLimiter:
-    """Delays heartbeats to keep the driver's rate limits. Above them the chat may drop messages without a fault of the driver."""
+    """Delays heartbeats to keep the driver's rate limits.
+
+    Above them the chat may drop messages without a fault of the driver.
+    """
 
     def __init__(self, limits: Limits) -> None:
         self._gap_s = 1 / limits.live_per_client_per_s
@@ -254,11 +273,17 @@ class Rig:
         return other
 
     def spare(self, number: int) -> Canary:
-        """Return a canary that is not in `members`. The same `number`, from 0 on, always gives the same canary."""
+        """Return a canary that is not in `members`.
+
+        The same `number`, from 0 on, always gives the same canary.
+        """
         return self._canary(f"spare-{number}", self.shard.entries[number % len(self.shard.entries)])
 
     def spares(self, count: int) -> list[Canary]:
-        """Return `count` spare canaries, for cases that run concurrently. Every call returns the same ones, so checks share them."""
+        """Return `count` spare canaries, for cases that run concurrently.
+
+        Every call returns the same ones, so checks share them.
+        """
         return [self.spare(number) for number in range(count)]
 
     def _canary(self, name: str, entry: Entry) -> Canary:
@@ -287,7 +312,8 @@ class Rig:
     async def tampered(self, canary: Canary) -> AsyncIterator[tuple[Driver, Canary, InterceptingNetwork]]:
         """Open a new driver on an InterceptingNetwork, and yield the driver, a copy of `canary`, and the network.
 
-        The canary's user is created first. The copy has the address without TLS, so that the network can change its data.
+        The canary's user is created first. The copy has the address without TLS, so that the network can
+        change its data.
         """
         entries = tuple(replace(entry, url=url_without_tls(entry.url)) for entry in self.shard.entries)
         network = InterceptingNetwork(self.network, [entry.url for entry in self.shard.entries])
@@ -298,7 +324,8 @@ class Rig:
             yield driver, canary, network
 
     async def _prepare(self, driver: Driver, canaries: Sequence[Canary]) -> None:
-        # One driver at a time: servers check passwords slowly, and a dozen concurrent logins would be unusual load.
+        # One driver at a time: servers check passwords slowly, and a dozen concurrent logins would be unusual
+        # load.
         async with self._preparing:
             await driver.prepare(canaries)
 
@@ -306,8 +333,8 @@ class Rig:
     async def session(self, driver: Driver, canary: Canary) -> AsyncIterator[Session]:
         """Open a session of `canary`, and yield it.
 
-        Raises AttachError if the chat does not accept the connection, OwnFault if this machine cannot connect, and
-        CheckFailed if opening takes more than 30 s or closing more than 10 s.
+        Raises AttachError if the chat does not accept the connection, OwnFault if this machine cannot
+        connect, and CheckFailed if opening takes more than 30 s or closing more than 10 s.
         """
         hangs = f"timeout: `attach` did not return within {ATTACH_S:g} s"
         with trio.CancelScope(deadline=trio.current_time() + ATTACH_S) as scope:
@@ -348,7 +375,10 @@ class Rig:
         return str(wire.encode(heartbeat, FLEET, PERIOD_S)["text"])
 
     def is_forged(self, receipt: Receipt) -> bool:
-        """Return whether a receipt has an id of this run but was never sent. The ids of a concurrent run do not count."""
+        """Return whether a receipt has an id of this run but was never sent.
+
+        The ids of a concurrent run do not count.
+        """
         return receipt.heartbeat.startswith(f"{self.epoch}.") and receipt.heartbeat not in self.sent
 
     async def send(
@@ -365,7 +395,8 @@ class Rig:
     ) -> AcceptedHeartbeat | DriverError:
         """Send a heartbeat as soon as the rate limits allow it.
 
-        SendRefused, SendUnanswered and OwnFault are returned, not raised. Raises CheckFailed if sending takes more than 15 s.
+        SendRefused, SendUnanswered and OwnFault are returned, not raised. Raises CheckFailed if sending takes
+        more than 15 s.
         """
         await self.pace.wait(sender.name)
         self.sent.add(heartbeat.id)
@@ -381,7 +412,10 @@ class Rig:
 async def result_or_error(
     call: Callable[[], Awaitable[T]], *errors: type[DriverError], within_s: float
 ) -> T | DriverError:
-    """Return the result of `call`, or its exception if that is one of `errors`. Raises CheckFailed after `within_s`."""
+    """Return the result of `call`, or its exception if that is one of `errors`.
+
+    Raises CheckFailed after `within_s`.
+    """
     with trio.move_on_after(within_s):
         try:
             return await call()
@@ -404,7 +438,10 @@ async def try_to_attach(driver: Driver, canary: Canary) -> str | DriverError:
 
 
 async def look_up(driver: Driver, oracle: Oracle, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
-    """Look up heartbeats in the store or the replay, as `asker`. Raises LookFailed if the chat gives no valid answer."""
+    """Look up heartbeats in the store or the replay, as `asker`.
+
+    Raises LookFailed if the chat gives no valid answer.
+    """
     if oracle is Oracle.STORED:
         return await driver.stored(asker, heartbeats)
     return await driver.replayed(asker, heartbeats, min(one.due_wall for one in heartbeats) - SINCE_S)
@@ -422,9 +459,9 @@ async def try_to_look_up(
 async def try_to_confirm(
     driver: Driver, asker: Canary, heartbeats: Sequence[Heartbeat]
 ) -> str | DriverError | None:
-    """Return the result of `QuickLookup.has_all`, or its LookFailed. Return None if the driver has no such method.
+    """Return the result of `QuickLookup.has_all`, or its LookFailed.
 
-    Raises CheckFailed if the call takes more than 15 s.
+    Return None if the driver has no such method. Raises CheckFailed if the call takes more than 15 s.
     """
     if not isinstance(driver, QuickLookup):
         return None
@@ -440,8 +477,8 @@ async def find_all(
 ) -> frozenset[HeartbeatId]:
     """Look up `sent` and `never` once a second until all of `sent` are found, and return all ids that were found.
 
-    `never` are heartbeats that were never sent; finding one raises no error. After LAG_S, raises LookFailed if the lookup still
-    fails, and CheckFailed if heartbeats are still missing.
+    `never` are heartbeats that were never sent; finding one raises no error. After LAG_S, raises LookFailed
+    if the lookup still fails, and CheckFailed if heartbeats are still missing.
     """
     ids = {heartbeat.id for heartbeat in sent}
     give_up_at = trio.current_time() + LAG_S
@@ -461,9 +498,10 @@ async def find_all(
 
 
 async def send_and_receive(rig: Rig, driver: Driver, canary: Canary, honest: Driver | None = None) -> None:
-    """Open a session of `canary` with `driver`, and send a heartbeat. Raises CheckFailed if it does not arrive in the session.
+    """Open a session of `canary` with `driver`, and send a heartbeat.
 
-    `honest` is a driver that is known to work, to send in place of `driver`.
+    Raises CheckFailed if it does not arrive in the session. `honest` is a driver that is known to work, to
+    send in place of `driver`.
     """
     async with rig.hearing(driver, canary) as reader:
         await reader.hear(await rig.send(honest or driver, canary))
@@ -502,8 +540,8 @@ def failure_text(error: BaseException) -> str:
 
 
 def _places(error: BaseException) -> str:
-    # The line that raised, then the last line of each package that called it. So the driver's line is among them, also if a
-    # library raised.
+    # The line that raised, then the last line of each package that called it. So the driver's line is among
+    # them, also if a library raised.
     places: dict[str, str] = {}
     for frame, line in reversed(list(walk_tb(error.__traceback__))):
         module = frame.f_globals.get("__name__", "")

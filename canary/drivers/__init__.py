@@ -1,15 +1,16 @@
 """The driver interface: what the fleet asks of a chat protocol. There is one driver for each kind of chat.
 
-To write a driver, implement `Driver` and `Session`, describe the protocol as `canary.capabilities.Capabilities`, and
-register the module as `canary.drivers.plugins` says. `docs/howto/write-a-driver.md` does so step by step, and `canary
-driver-check` tests the result against a real server.
+To write a driver, implement `Driver` and `Session`, describe the protocol as
+`canary.capabilities.Capabilities`, and register the module as `canary.drivers.plugins` says.
+`docs/howto/write-a-driver.md` does so step by step, and `canary driver-check` tests the result against a real
+server.
 
-A driver connects, sends, receives and looks up. It draws no conclusions, and it must never send a heartbeat a second
-time: a retry would hide the fault that the heartbeat is there to find. It runs under trio. All times that it returns
-are monotonic seconds, `trio.current_time()`; only names that end in `_wall` are Unix time.
+A driver connects, sends, receives and looks up. It draws no conclusions, and it must never send a heartbeat a
+second time: a retry would hide the fault that the heartbeat is there to find. It runs under trio. All times
+that it returns are monotonic seconds, `trio.current_time()`; only names that end in `_wall` are Unix time.
 
-A method reports a failure by raising one of these errors. Any other exception is a bug in the driver. The agent reports
-it in one line, and goes on as if the call had failed:
+A method reports a failure by raising one of these errors. Any other exception is a bug in the driver. The
+agent reports it in one line, and goes on as if the call had failed:
 
     DriverError                 the chat or the network failed; the canary continues
      +- AttachError             no session could be opened

@@ -1,11 +1,11 @@
 """HTTP calls of canaries, for drivers whose chat has a REST API.
 
-Each call has a timeout and is made once. A failure to get an answer becomes the matching error of `canary.drivers`,
-whatever the HTTP library raised. Any answer that arrives in time is returned, whatever its status: what it means is
-for the driver to decide.
+Each call has a timeout and is made once. A failure to get an answer becomes the matching error of
+`canary.drivers`, whatever the HTTP library raised. Any answer that arrives in time is returned, whatever its
+status: what it means is for the driver to decide.
 
-Requests go straight to the transport. `httpx.AsyncClient` would add a third to the CPU time of a call, for redirects and
-authentication that canaries do not use.
+Requests go straight to the transport. `httpx.AsyncClient` would add a third to the CPU time of a call, for
+redirects and authentication that canaries do not use.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -43,12 +43,14 @@ from canary.events import Canary
 from canary.http.body import read_body
 
 CALL_S = 5.0
-"""Timeout of one call. Stream's official SDKs give up after 3 s and 6 s, so a later answer is of no use to a real
-client."""
+"""Timeout of one call. Stream's official SDKs give up after 3 s and 6 s, so a later answer is of no use to a
+real client.
+"""
 
 ANSWER_BYTES_MAX = 8 * 2**20
-"""The maximum size of an answer, unpacked. The largest that a healthy chat gives is a page of 100 Matrix events of at
-most 64 KiB each. Without a limit one answer could use up this machine's memory."""
+"""The maximum size of an answer, unpacked. The largest that a healthy chat gives is a page of 100 Matrix
+events of at most 64 KiB each. Without a limit one answer could use up this machine's memory.
+"""
 
 COOKIES_MAX = 50
 """The most cookies that a canary keeps: as many as RFC 6265 asks a browser to keep for one domain."""
@@ -98,9 +100,9 @@ def slow_text(took_s: float) -> str:
 
 
 class InvalidRequest(Unreachable, SendRefused, LookFailed):
-    """Raised when no HTTP request can be made, because its address or a value in it is invalid. Nothing was sent.
+    """Raised when no HTTP request can be made, because its address or a value in it is invalid.
 
-    It has several bases because it can end an attach, a send and a lookup.
+    Nothing was sent. It has several bases because it can end an attach, a send and a lookup.
     """
 
 
@@ -114,7 +116,8 @@ class Redirected(WrongProtocol, SendRefused, LookFailed):
 class Calls:
     """An HTTP client for the REST API of a chat. Each canary has connections and cookies of its own.
 
-    `chat` is the name of the protocol in error messages, such as `Matrix`. `headers` are sent with every request.
+    `chat` is the name of the protocol in error messages, such as `Matrix`. `headers` are sent with every
+    request.
     """
 
     def __init__(self, network: Network, chat: str, headers: Mapping[str, str] | None = None) -> None:
@@ -158,7 +161,8 @@ class Calls:
     ) -> httpx.Request:
         """Build a request to `path` at `canary.url`. A mapping as `body` is sent as JSON.
 
-        Raises InvalidRequest if the address is invalid, or if a header contains a character that HTTP does not allow.
+        Raises InvalidRequest if the address is invalid, or if a header contains a character that HTTP does
+        not allow.
         """
         try:
             url = _url(f"{canary.url}{path}", tuple((query or {}).items()))
@@ -186,8 +190,8 @@ class Calls:
     ) -> httpx.Response:
         """Send a request that prepares or opens a session, and return the answer, whatever its status.
 
-        Raises AttachError if there is no answer, and OwnFault if this machine could not connect. A redirect is never
-        followed: it raises AttachError, or is returned if `returns_redirects` is set.
+        Raises AttachError if there is no answer, and OwnFault if this machine could not connect. A redirect
+        is never followed: it raises AttachError, or is returned if `returns_redirects` is set.
         """
         request.extensions[RETURNS_REDIRECTS] = returns_redirects
         where = str(request.url.copy_with(query=None))
@@ -199,10 +203,11 @@ class Calls:
             raise Unreachable(f"no answer from {where} within {call_limit_s():g} s", code=TIMEOUT) from None
 
     async def send(self, canary: Canary, request: httpx.Request) -> tuple[httpx.Response, float]:
-        """Send a request with a heartbeat, once. Return the answer, whatever its status, and its monotonic arrival time.
+        """Send a request with a heartbeat, once.
 
-        Raises SendRefused if no connection could be opened, SendUnanswered if the server did not answer, and OwnFault if
-        this machine could not connect.
+        Return the answer, whatever its status, and its monotonic arrival time. Raises SendRefused if no
+        connection could be opened, SendUnanswered if the server did not answer, and OwnFault if this machine
+        could not connect.
         """
         # A load balancer may choose a node for each connection. If lookups shared those of the sends, these
         # would change their node at random, and leave a faulty one before its failure is proven.
@@ -216,7 +221,10 @@ class Calls:
             raise SendUnanswered(f"no answer within {call_limit_s():g} s", code=TIMEOUT) from None
 
     async def look(self, asker: Canary, request: httpx.Request) -> httpx.Response:
-        """Send the request of a lookup, and return the answer, whatever its status. Raises LookFailed if there is none."""
+        """Send the request of a lookup, and return the answer, whatever its status.
+
+        Raises LookFailed if there is none.
+        """
         request.extensions[REPEATABLE] = True
         try:
             return await self._exchange(asker, request)
@@ -286,7 +294,8 @@ class Calls:
 
 @lru_cache(maxsize=1024)
 def _url(address: str, query: tuple[tuple[str, str], ...]) -> httpx.URL:
-    # A canary sends its heartbeats to the same few addresses, and httpx checks an address character by character.
+    # A canary sends its heartbeats to the same few addresses, and httpx checks an address character by
+    # character.
     url = httpx.URL(f"{address}?{urlencode(query)}" if query else address)
     _ = url.host  # raises ValueError for invalid Punycode
     return url
@@ -297,7 +306,8 @@ def _by_name(headers: Mapping[str, str]) -> dict[str, tuple[str, str]]:
 
 
 def _send_error(error: httpx.RequestError, url: str) -> DriverError:
-    # With TLS 1.3 the client learns only from the first answer that its certificate is rejected. Its request was not read.
+    # With TLS 1.3 the client learns only from the first answer that its certificate is rejected. Its request
+    # was not read.
     if isinstance(error, NOT_CONNECTED) or client_rejection(error):
         return own_fault(error) or SendRefused(f"no connection to {url}: {error_text(error)}")
     if isinstance(error, httpx.RemoteProtocolError):
@@ -314,7 +324,10 @@ def _reject_redirect(response: httpx.Response) -> None:
 
 
 class _ReadResponse(httpx.Response):
-    """An answer with its unpacked body. `httpx.Response.read` would pass the body through three generators."""
+    """An answer with its unpacked body.
+
+    `httpx.Response.read` would pass the body through three generators.
+    """
 
     def __init__(self, head: httpx.Response, body: bytes) -> None:
         if len(body) > ANSWER_BYTES_MAX:
@@ -334,9 +347,10 @@ def decode_acknowledgement(
 ) -> T:
     """Return the JSON body of the answer to a heartbeat, decoded as `kind`, if the chat accepted the heartbeat.
 
-    Raises SendUnanswered if that is unknown: after a server error, after 408 (the chat itself gave up waiting for a
-    result), and if the body is not of type `kind`. Raises SendRefused after any other status but success. For these errors,
-    `chat` is the protocol's name, and `problem` turns an error answer into one line.
+    Raises SendUnanswered if that is unknown: after a server error, after 408 (the chat itself gave up waiting
+    for a result), and if the body is not of type `kind`. Raises SendRefused after any other status but
+    success. For these errors, `chat` is the protocol's name, and `problem` turns an error answer into one
+    line.
     """
     status = response.status_code
     if status >= 500 or status == 408:
@@ -350,7 +364,10 @@ def decode_acknowledgement(
 
 
 def refused_lookup(status: int, reason: str, remedy: str) -> LookFailed:
-    """Return the error for a lookup that got an answer with this HTTP status. `remedy` says how to permit the lookup."""
+    """Return the error for a lookup that got an answer with this HTTP status.
+
+    `remedy` says how to permit the lookup.
+    """
     if status in NOT_PERMITTED:
         return LookForbidden(
             reason,
@@ -361,7 +378,10 @@ def refused_lookup(status: int, reason: str, remedy: str) -> LookFailed:
 
 
 def decode_found(response: httpx.Response, kind: type[T], chat: str) -> T:
-    """Return the JSON body of the answer to a lookup, decoded as `kind`. Raises LookFailed, which names `chat`, otherwise."""
+    """Return the JSON body of the answer to a lookup, decoded as `kind`.
+
+    Raises LookFailed, which names `chat`, otherwise.
+    """
     try:
         return read_json(response.content, kind)
     except JUNK as error:

@@ -18,7 +18,10 @@ T = TypeVar("T")
 
 
 def channel_of(heartbeat: Heartbeat, shard: Shard) -> str:
-    """Return the id of a heartbeat's channel, such as `canary:heartbeats`. The default is the shard's first channel."""
+    """Return the id of a heartbeat's channel, such as `canary:heartbeats`.
+
+    The default is the shard's first channel.
+    """
     # Journals from the time when each shard had only one channel do not name it.
     return heartbeat.shape.channel or shard.channel
 
@@ -31,7 +34,10 @@ def by_channel(heartbeats: Sequence[Heartbeat], shard: Shard) -> Iterator[tuple[
 
 
 async def ask_each(channels: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> list[T]:
-    """Return what `ask` returns for each channel. Of many channels several are asked at a time. The first error ends all, and is raised."""
+    """Return what `ask` returns for each channel.
+
+    Of many channels several are asked at a time. The first error ends all, and is raised.
+    """
     results: dict[str, T] = {}
     errors: list[BaseException] = []
     waiting = iter(channels)

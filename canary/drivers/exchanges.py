@@ -30,8 +30,9 @@ from canary.events import Canary
 def sending() -> Iterator[None]:
     """Limit a `with` block that sends a heartbeat to 5 s, and convert its errors.
 
-    Put the whole send into the block, with the attach if there is no session yet. AttachError becomes SendRefused, because
-    nothing was sent. SessionEnded and the timeout become SendUnanswered. LoginExpired and other errors pass unchanged.
+    Put the whole send into the block, with the attach if there is no session yet. AttachError becomes
+    SendRefused, because nothing was sent. SessionEnded and the timeout become SendUnanswered. LoginExpired
+    and other errors pass unchanged.
     """
     try:
         with chat_timeout(CALL_S):

@@ -93,7 +93,10 @@ def unpacked(value: Any) -> Any:
 
 
 def pick(document: Any, path: str) -> Any:
-    """Return the part of a document at a dotted path such as `data.rooms.0.id`, or None. The path `.` is the whole document."""
+    """Return the part of a document at a dotted path such as `data.rooms.0.id`, or None.
+
+    The path `.` is the whole document.
+    """
     for key in filter(None, path.split(".")):
         document = unpacked(document)
         if isinstance(document, dict):

@@ -1,7 +1,7 @@
 """A session whose messages are handled at the moment they arrive, without a task that reads.
 
-The driver of a chat derives its session from `LiveSession`, which has the waiting, the checks for signs of life and the
-end of the connection.
+The driver of a chat derives its session from `LiveSession`, which has the waiting, the checks for signs of
+life and the end of the connection.
 """
 
 import time
@@ -25,14 +25,17 @@ RECEIPTS_MAX = 1000
 """The number of heartbeats kept for a session that is not read, as when it is used for sending only."""
 
 RECENT_MAX = 8
-"""The number of messages whose heartbeat a driver remembers until the other canaries of the channel have received it. More would take
-much memory in a fleet of hundreds of shards, and a message that was forgotten is only decoded again."""
+"""The number of messages whose heartbeat a driver remembers until the other canaries of the channel have
+received it. More would take much memory in a fleet of hundreds of shards, and a message that was forgotten is
+only decoded again.
+"""
 RECENT_S = 1.0
 """The time after which it forgets a message, at the latest when it remembers the next one."""
 
 LIVELY_S = 0.5
-"""A session that received data this short a time before a check needs no ping: the next check comes before silence counts. A fleet of
-many canaries would otherwise spend a quarter of its CPU time on pings."""
+"""A session that received data this short a time before a check needs no ping: the next check comes before
+silence counts. A fleet of many canaries would otherwise spend a quarter of its CPU time on pings.
+"""
 
 T = TypeVar("T")
 
@@ -47,7 +50,10 @@ class RecentHeartbeats:
 
     def __init__(self) -> None:
         self.frames: list[tuple[bytes, wire.Recognised]] = []
-        """The newest first. A dictionary would have to hash each received message, which costs much more than to compare it."""
+        """The newest first.
+
+        A dictionary would have to hash each received message, which costs much more than to compare it.
+        """
         self._added_at: list[float] = []
         """When each message was added, in the same order."""
 
@@ -66,7 +72,10 @@ class RecentHeartbeats:
 
 
 class LiveConnection(Protocol):
-    """What a `LiveSession` needs of its connection. `canary.drivers.websocket.DatedConnection` implements it."""
+    """What a `LiveSession` needs of its connection.
+
+    `canary.drivers.websocket.DatedConnection` implements it.
+    """
 
     @property
     def alive_at(self) -> float:
@@ -91,7 +100,10 @@ class LiveConnection(Protocol):
         ...
 
     async def send(self, message: str) -> None:
-        """Send a message and wait until it is written. Raises ConnectionClosed if the connection has ended."""
+        """Send a message and wait until it is written.
+
+        Raises ConnectionClosed if the connection has ended.
+        """
         ...
 
     async def ended(self) -> ConnectionClosed:
@@ -102,9 +114,10 @@ class LiveConnection(Protocol):
 class LiveSession(ABC):
     """Base class for the open connection of one canary. Implements `canary.drivers.DirectSession`.
 
-    A subclass defines `_handle`, which processes a received message, and `_check`, which tests whether the chat still
-    answers. Its `__init__` sets `node`, `build` and `connection`, and then calls `_start`. `_handle` passes each heartbeat
-    to `_add`. If it stores something for which a task waits in `_wait`, it must call `_news.wake()`.
+    A subclass defines `_handle`, which processes a received message, and `_check`, which tests whether the
+    chat still answers. Its `__init__` sets `node`, `build` and `connection`, and then calls `_start`.
+    `_handle` passes each heartbeat to `_add`. If it stores something for which a task waits in `_wait`, it
+    must call `_news.wake()`.
 
     The chat is checked for signs of life only while receipts are read. `pass_receipts` reports a silence
     within seconds, and the session ends when that has lasted for `_patience_s`.
@@ -138,7 +151,10 @@ class LiveSession(ABC):
         """Wakes the tasks that wait for the end or a silence, and not for data."""
 
     def _start(self) -> None:
-        """Process the messages that have arrived so far. From now on, process each message when it arrives."""
+        """Process the messages that have arrived so far.
+
+        From now on, process each message when it arrives.
+        """
         self._websocket.listen(self._receive, self._wake_all)
 
     def _wake_all(self) -> None:
@@ -149,7 +165,8 @@ class LiveSession(ABC):
     def _handle(self, message: Any, arrival: Arrival) -> None:
         """Process one received message.
 
-        If it raises an exception, the session ends, and the methods that wait for data raise the same exception.
+        If it raises an exception, the session ends, and the methods that wait for data raise the same
+        exception.
         """
 
     @abstractmethod

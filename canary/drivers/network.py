@@ -1,7 +1,7 @@
 """The network as drivers use it: connections, names, certificates, and the errors of a connection that fails.
 
-Drivers reach the outside world only through a `Network`. `Sockets` is the real one. Tests pass another, such as
-`canary.testing.memory.MemoryNetwork`. This module contains no chat protocol.
+Drivers reach the outside world only through a `Network`. `Sockets` is the real one. Tests pass another, such
+as `canary.testing.memory.MemoryNetwork`. This module contains no chat protocol.
 """
 
 import socket
@@ -44,17 +44,23 @@ AGENT = f"canary-fleet/{package.__version__} (synthetic heartbeats)"
 """The `User-Agent` of all requests."""
 
 CONNECT_S = 3.5
-"""Timeout of a TCP connection. A lost SYN is sent again after 1 s and after 3 s, so two of them may be lost."""
+"""Timeout of a TCP connection.
+
+A lost SYN is sent again after 1 s and after 3 s, so two of them may be lost.
+"""
 DIAL_S = 5.0
 """Timeout of the lookup of a name and the connection together."""
 IDLE_S = 2.5
-"""How long an idle HTTP connection is kept for reuse. Most servers close idle connections after 5 s or more, and
-`IdleTimeouts` learns a shorter time. A heartbeat written at that moment would end as SendUnanswered although the chat is healthy."""
+"""How long an idle HTTP connection is kept for reuse. Most servers close idle connections after 5 s or more,
+and `IdleTimeouts` learns a shorter time. A heartbeat written at that moment would end as SendUnanswered
+although the chat is healthy.
+"""
 
 
 PORTS = {"http": 80, "ws": 80, "https": 443, "wss": 443, "xmpp": 5222, "xmpps": 5223}
-"""URL scheme -> the port if the URL names none. A driver declares its own in `Capabilities.ports`; those of XMPP remain here
-for programs that pass none."""
+"""URL scheme -> the port if the URL names none. A driver declares its own in `Capabilities.ports`; those of
+XMPP remain here for programs that pass none.
+"""
 
 
 class ProxyError(UserError):
@@ -70,7 +76,10 @@ class SourceAddressError(UserError):
 
 
 class Network(Protocol):
-    """The interface through which a driver opens connections and reads the time. `Sockets` is the real network."""
+    """The interface through which a driver opens connections and reads the time.
+
+    `Sockets` is the real network.
+    """
 
     async def dial(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
         """Open a TCP connection and return its byte stream, without TLS. Raises OSError if that fails."""
@@ -98,11 +107,11 @@ class Network(Protocol):
 class Sockets:
     """The real `Network`: TCP, TLS and HTTP, with the proxy, HTTP headers and TLS files of `shard`.
 
-    `tls` replaces the default TLS settings and the shard's TLS files, for example to trust a private certificate authority.
-    By default the system's authorities are trusted, and read again when they change.
+    `tls` replaces the default TLS settings and the shard's TLS files, for example to trust a private
+    certificate authority. By default the system's authorities are trusted, and read again when they change.
 
-    Connections are direct if there is no `shard`, or if it has no `proxy`. HTTP_PROXY and HTTPS_PROXY apply only if the
-    `proxy` is `env`.
+    Connections are direct if there is no `shard`, or if it has no `proxy`. HTTP_PROXY and HTTPS_PROXY apply
+    only if the `proxy` is `env`.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None, shard: Shard | None = None) -> None:
@@ -205,7 +214,10 @@ class Sockets:
 
 
 def ways_to(shards: Iterable[Shard], network: Network) -> list[Dial]:
-    """Return a dial function for each way to these shards: direct, or through a proxy. Shards with one proxy share one."""
+    """Return a dial function for each way to these shards: direct, or through a proxy.
+
+    Shards with one proxy share one.
+    """
     if not isinstance(network, Sockets):
         return [network.dial]
     # A source address may have a route only to the chat.
@@ -249,9 +261,10 @@ async def addresses_of(network: Network, host: str, ip_version: int = 0) -> tupl
 
 
 async def count_nodes(url: str, network: Network) -> int:
-    """Return how many nodes the host name of a valid URL seems to list. 0 unless it has several addresses, all of them private.
+    """Return how many nodes the host name of a valid URL seems to list.
 
-    Several public addresses are usually those of a load balancer or a CDN.
+    0 unless it has several addresses, all of them private. Several public addresses are usually those of a
+    load balancer or a CDN.
     """
     addresses: tuple[str, ...] = ()
     with trio.move_on_after(DIAL_S), suppress(OSError):
@@ -263,8 +276,8 @@ async def count_nodes(url: str, network: Network) -> int:
 async def dial(network: Network, url: str, ports: Mapping[str, int] = PORTS) -> trio.abc.HalfCloseableStream:
     """Open a TCP connection to the host of `url` and return its byte stream, without TLS.
 
-    `ports` has the default port of each scheme. Raises Unreachable if there is no connection within 5 s, and OwnFault if
-    this machine is the cause.
+    `ports` has the default port of each scheme. Raises Unreachable if there is no connection within 5 s, and
+    OwnFault if this machine is the cause.
     """
     try:
         with trio.fail_after(DIAL_S):
@@ -322,14 +335,18 @@ def redirect_text(url: str, location: str) -> str:
         shown = target._replace(netloc=target.netloc.rpartition("@")[2], query="", fragment="").geturl()
     except ValueError:
         shown = "an invalid address"
-    return f"{url} redirects to {shown}, and redirects are not followed; configure the address of the chat itself"
+    return (
+        f"{url} redirects to {shown}, and redirects are not followed; "
+        "configure the address of the chat itself"
+    )
 
 
 def no_answer(error: BaseException, where: str, chat: str) -> AttachError:
     """Return the error to raise after an HTTP request or a websocket handshake to `where` has failed.
 
-    It is WrongProtocol if a retry cannot help: one side rejects the certificate of the other, or the server does not speak
-    TLS or HTTP. Else it is Unreachable. `chat` is the protocol's name for the text, such as `Matrix`.
+    It is WrongProtocol if a retry cannot help: one side rejects the certificate of the other, or the server
+    does not speak TLS or HTTP. Else it is Unreachable. `chat` is the protocol's name for the text, such as
+    `Matrix`.
     """
     if isinstance(tls_cause(error), ssl.SSLCertVerificationError):
         return WrongProtocol(f"{where} cannot be trusted: {error_text(error)}")

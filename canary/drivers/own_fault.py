@@ -26,20 +26,24 @@ PARTS = {
 }
 """Error number -> the part that failed.
 
-Three errors are missing on purpose, because the other side causes them: a refused connection, a timeout, and a name
-that does not exist (EAI_NONAME).
+Three errors are missing on purpose, because the other side causes them: a refused connection, a timeout, and
+a name that does not exist (EAI_NONAME).
 """
 
 
 class ProxyFault(OSError):
-    """Raised when the forward proxy to a chat does not answer, or refuses to connect. Nothing was sent to the chat."""
+    """Raised when the forward proxy to a chat does not answer, or refuses to connect.
+
+    Nothing was sent to the chat.
+    """
 
 
 def own_fault(error: BaseException | None) -> OwnFault | None:
     """Return an OwnFault if this machine or its forward proxy caused a failed connection, else None.
 
-    `error` is an OSError, or an exception of httpx or trio. If several addresses were tried, all must have failed through
-    this machine's fault. Otherwise a host with an IPv6 address would look like a local fault on every machine without IPv6.
+    `error` is an OSError, or an exception of httpx or trio. If several addresses were tried, all must have
+    failed through this machine's fault. Otherwise a host with an IPv6 address would look like a local fault
+    on every machine without IPv6.
     """
     causes = _os_errors(error)
     if proxy := next((cause for cause in causes if isinstance(cause, ProxyFault)), None):

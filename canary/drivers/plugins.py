@@ -5,8 +5,9 @@ A driver is a module that a package names in the entry points of the group `cana
     [project.entry-points."canary.drivers"]
     acme = "acme_canary"
 
-`Plugin` says what the module must contain. Canary's own drivers are found in the same way. A module is imported when
-its driver is first needed. Each file of `canary.recipes` is a driver too, unless a package has its name.
+`Plugin` says what the module must contain. Canary's own drivers are found in the same way. A module is
+imported when its driver is first needed. Each file of `canary.recipes` is a driver too, unless a package has
+its name.
 """
 
 from collections.abc import Iterator, Mapping
@@ -39,12 +40,12 @@ class Plugin(Protocol):
     ) -> AbstractAsyncContextManager[Driver]:
         """Return a context manager that yields the `Driver` for one shard.
 
-        Entering it must not connect to the chat: `Driver.prepare` is the first call that may fail. Leaving it must close
-        all connections.
+        Entering it must not connect to the chat: `Driver.prepare` is the first call that may fail. Leaving it
+        must close all connections.
 
-        Pass `fleet` and `period_s` to `canary.wire.encode`, and `fleet` to `canary.wire.recognise`. Open every connection
-        through `network`, so that tests can replace it and the shard's proxy, headers and TLS files apply. None means
-        `canary.drivers.network.Sockets(shard=shard)`.
+        Pass `fleet` and `period_s` to `canary.wire.encode`, and `fleet` to `canary.wire.recognise`. Open
+        every connection through `network`, so that tests can replace it and the shard's proxy, headers and
+        TLS files apply. None means `canary.drivers.network.Sockets(shard=shard)`.
         """
         ...
 

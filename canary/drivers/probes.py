@@ -1,11 +1,13 @@
 """The optional driver interface for probes: what the fleet asks of a chat besides heartbeats.
 
-A driver that names functions in `Capabilities.functions` implements `ProbeDriver`. It turns each `Action` into a request, and each event
-of the chat into a `Signal`. The fleet has the steps of each function (`canary/fleet/probes/`), and asks only for the actions that the
-declared functions need. The rules and errors of `canary.drivers` apply: a driver draws no conclusions and repeats no action.
+A driver that names functions in `Capabilities.functions` implements `ProbeDriver`. It turns each `Action`
+into a request, and each event of the chat into a `Signal`. The fleet has the steps of each function
+(`canary/fleet/probes/`), and asks only for the actions that the declared functions need. The rules and errors
+of `canary.drivers` apply: a driver draws no conclusions and repeats no action.
 
-A channel is named `type:id`, as `Shard.channel` is. A message of a probe carries its id in the custom field `FIELD`, or in what the
-protocol has in its place. It has no field `canary`, so that no version of canary takes it for a heartbeat.
+A channel is named `type:id`, as `Shard.channel` is. A message of a probe carries its id in the custom field
+`FIELD`, or in what the protocol has in its place. It has no field `canary`, so that no version of canary
+takes it for a heartbeat.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -22,9 +24,10 @@ FIELD = "canary_probe"
 
 
 class FunctionOff(SendRefused):
-    """Raised when the chat answers that a function is switched off or not permitted. `remedy` says what the operator must change.
+    """Raised when the chat answers that a function is switched off or not permitted.
 
-    It counts against the chat only if the function has worked before. Otherwise it is a configuration error.
+    `remedy` says what the operator must change. It counts against the chat only if the function has worked
+    before. Otherwise it is a configuration error.
     """
 
     def __init__(self, reason: str, remedy: str) -> None:
@@ -33,11 +36,17 @@ class FunctionOff(SendRefused):
 
 
 class StaleSetting(FunctionOff):
-    """The chat works, but canary's configuration no longer fits it. That is a configuration error also if the function has worked."""
+    """The chat works, but canary's configuration no longer fits it.
+
+    That is a configuration error also if the function has worked.
+    """
 
 
 class Rationed(SenderRefused):
-    """Raised by `RatedProbes.wait_turn` if a rate limit allows an action only rarely. A spot check does without such a probe."""
+    """Raised by `RatedProbes.wait_turn` if a rate limit allows an action only rarely.
+
+    A spot check does without such a probe.
+    """
 
 
 class Withheld(SenderRefused):
@@ -113,7 +122,10 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class LogIn(Action):
-    """Prove the user's credentials anew, without a token or session that is kept. Give up what the login returns."""
+    """Prove the user's credentials anew, without a token or session that is kept.
+
+    Give up what the login returns.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,21 +140,28 @@ class ReadHistory(Action):
 
 @dataclass(frozen=True, slots=True)
 class Search(Action):
-    """Search the channel for a word of letters. `Performed.found` has the ids of the probes' messages in the result."""
+    """Search the channel for a word of letters.
+
+    `Performed.found` has the ids of the probes' messages in the result.
+    """
 
     word: str
 
 
 @dataclass(frozen=True, slots=True)
 class Post(Action):
-    """Send a message that counts as unread. The members get MESSAGE. `Performed.ref` is the chat's id of the message."""
+    """Send a message that counts as unread.
+
+    The members get MESSAGE. `Performed.ref` is the chat's id of the message.
+    """
 
     text: str
     file: str = ""
     """The `Performed.ref` of an `Upload` to attach."""
     to: Canary | None = None
-    """The one member for which it is meant, which may be offline. A chat that keeps messages or sends push notifications only for
-    direct messages addresses this user instead of the channel."""
+    """The one member for which it is meant, which may be offline. A chat that keeps messages or sends push
+    notifications only for direct messages addresses this user instead of the channel.
+    """
     notifies: bool = False
     """Whether it is to cause a push notification."""
     hooked: bool = False
@@ -151,9 +170,9 @@ class Post(Action):
 
 @dataclass(frozen=True, slots=True)
 class PostDirect(Action):
-    """Send a direct message, and open the conversation first if necessary. `to` gets MESSAGE without a `Join`.
+    """Send a direct message, and open the conversation first if necessary.
 
-    `channel` only gives the type. `Performed.ref` is as for `Post`.
+    `to` gets MESSAGE without a `Join`. `channel` only gives the type. `Performed.ref` is as for `Post`.
     """
 
     to: Canary
@@ -194,7 +213,10 @@ class Reply(OnMessage):
 
 @dataclass(frozen=True, slots=True)
 class MarkRead(OnMessage):
-    """Mark the channel as read up to a message. The other members get READ, and the user's own session gets UNREAD."""
+    """Mark the channel as read up to a message.
+
+    The other members get READ, and the user's own session gets UNREAD.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,7 +231,10 @@ class StopTyping(Action):
 
 @dataclass(frozen=True, slots=True)
 class Appear(Action):
-    """Change the presence of a member that has no session, by connecting it if necessary. The other members get PRESENT."""
+    """Change the presence of a member that has no session, by connecting it if necessary.
+
+    The other members get PRESENT.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -271,7 +296,10 @@ class DeleteFile(Action):
 
 @dataclass(frozen=True, slots=True)
 class EnablePush(Action):
-    """Ask for a push notification about the `Post` with the id `post`. The user has no session, and must be offline afterwards."""
+    """Ask for a push notification about the `Post` with the id `post`.
+
+    The user has no session, and must be offline afterwards.
+    """
 
     post: str
     url: str
@@ -295,8 +323,10 @@ class Performed:
     """As `Accepted.node`."""
     build: str = UNKNOWN
     key: str = ""
-    """The `Signal.key` of the events that the action causes: its id if the events can carry it, else for example the target, or channel
-    and user. Actions whose events cannot be told apart must have the same key, so that a late event answers no later probe."""
+    """The `Signal.key` of the events that the action causes: its id if the events can carry it, else for
+    example the target, or channel and user. Actions whose events cannot be told apart must have the same key,
+    so that a late event answers no later probe.
+    """
     ref: str = ""
     """What later actions, of any user, need to refer to the message or file."""
     found: frozenset[str] = frozenset()
@@ -304,7 +334,10 @@ class Performed:
 
 
 class ProbeSession(Protocol):
-    """An open connection of a user of the probes. `node`, `build`, `connection` and `alive_at` are as in `Session`."""
+    """An open connection of a user of the probes.
+
+    `node`, `build`, `connection` and `alive_at` are as in `Session`.
+    """
 
     node: str
     build: str
@@ -321,8 +354,8 @@ class ProbeSession(Protocol):
     async def pass_signals(self, take: Callable[[Signal], None]) -> None:
         """Call `take` with each signal since the session opened, and then with each at its arrival.
 
-        Keep the connection alive as a real client does, and send nothing that causes an event. This method never returns. It raises
-        SessionEnded as `Session.receipts` does.
+        Keep the connection alive as a real client does, and send nothing that causes an event. This method
+        never returns. It raises SessionEnded as `Session.receipts` does.
         """
         ...
 
@@ -332,7 +365,10 @@ class QuietSession(Protocol):
     """Optional interface of a `ProbeSession` that saves CPU time by pinging less often than every 2 s."""
 
     def ping(self) -> None:
-        """Ask for a sign of life without waiting. The fleet calls this once a second while a signal is overdue."""
+        """Ask for a sign of life without waiting.
+
+        The fleet calls this once a second while a signal is overdue.
+        """
         ...
 
 
@@ -370,35 +406,43 @@ class ProbeDriver(Protocol):
     """Optional interface of a driver, to probe the functions in its `Capabilities.functions`."""
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
-        """Create the missing users and channels, as `Driver.prepare` does. The first member of each channel is its owner."""
+        """Create the missing users and channels, as `Driver.prepare` does.
+
+        The first member of each channel is its owner.
+        """
         ...
 
     def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AbstractAsyncContextManager[ProbeSession]:
-        """Connect a user and subscribe it to `channels`, as `Driver.attach` does. After the block the user is really offline.
+        """Connect a user and subscribe it to `channels`, as `Driver.attach` does.
 
-        With the `position` of an earlier session, ask for what the user has missed since, as a client does. These messages are the
-        first signals.
+        After the block the user is really offline. With the `position` of an earlier session, ask for what
+        the user has missed since, as a client does. These messages are the first signals.
         """
         ...
 
     async def perform(self, user: Canary, action: Action) -> Performed:
-        """Make the request of an action once, as `user` and through its node. The user may have no open session.
+        """Make the request of an action once, as `user` and through its node.
 
-        Raises the errors of `Driver.send`, also for an action that only reads, and FunctionOff.
+        The user may have no open session. Raises the errors of `Driver.send`, also for an action that only
+        reads, and FunctionOff.
         """
         ...
 
     def read_hook(self, request: HookRequest) -> HookAnswer | None:
-        """Return what a push or webhook of this chat says about probes. None if the request is not one of this protocol."""
+        """Return what a push or webhook of this chat says about probes.
+
+        None if the request is not one of this protocol.
+        """
         ...
 
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
         """Delete what probes of these users created before a Unix time and did not delete, as far as the chat allows.
 
-        That is messages and files in `channels` and in direct conversations, and the channels of `CreateChannel`. It must work without
-        any record of the agent, which may have been killed. Raises DriverError if it could not finish.
+        That is messages and files in `channels` and in direct conversations, and the channels of
+        `CreateChannel`. It must work without any record of the agent, which may have been killed. Raises
+        DriverError if it could not finish.
         """
         ...
 
@@ -408,9 +452,10 @@ class RatedProbes(Protocol):
     """Optional interface of a `ProbeDriver` that counts its calls against the chat's rate limits."""
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
-        """Wait until the limits allow the action, and reserve that for its `perform`. This time is not the chat's.
+        """Wait until the limits allow the action, and reserve that for its `perform`.
 
-        Raises SenderRefused if the wait would be too long. The probe is then skipped, however often that happens.
+        This time is not the chat's. Raises SenderRefused if the wait would be too long. The probe is then
+        skipped, however often that happens.
         """
         ...
 
@@ -431,7 +476,7 @@ class HeartbeatRemoval(Protocol):
     async def remove_heartbeats(self, asker: Canary, before_wall: float, others: Sequence[str] = ()) -> None:
         """Delete this fleet's heartbeats from before a Unix time in the shard's channels, and no other message.
 
-        Do the same in those of the channels `others` that exist, if the driver can without joining them. `asker` is the first canary
-        of `Driver.prepare`. Raises DriverError if it could not finish.
+        Do the same in those of the channels `others` that exist, if the driver can without joining them.
+        `asker` is the first canary of `Driver.prepare`. Raises DriverError if it could not finish.
         """
         ...

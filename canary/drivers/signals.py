@@ -13,7 +13,10 @@ KEPT_MAX = 1000
 
 
 class Signals:
-    """The signals of one session. The driver calls `add` for each, and implements `pass_signals` with `passed_to`."""
+    """The signals of one session.
+
+    The driver calls `add` for each, and implements `pass_signals` with `passed_to`.
+    """
 
     def __init__(self) -> None:
         self._kept: deque[Signal] = deque(maxlen=KEPT_MAX)

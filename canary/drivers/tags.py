@@ -4,9 +4,10 @@ The usual text of a heartbeat is followed by a tag:
 
     heartbeat 99 of here-at-n1 cnry1 1a2af667b97.here-at-n1.99 FLEET DATA0
 
-DATA is lower-case base32 of the fields that `canary.wire.encode` puts beside the text, with a checksum of the text and one of the tag.
-No character of a tag needs escaping in JSON, HTML or a URL's path, so one regular expression finds it anywhere in a message. The id stays
-readable, so that an operator can search the chat's logs for it.
+DATA is lower-case base32 of the fields that `canary.wire.encode` puts beside the text, with a checksum of the
+text and one of the tag. No character of a tag needs escaping in JSON, HTML or a URL's path, so one regular
+expression finds it anywhere in a message. The id stays readable, so that an operator can search the chat's
+logs for it.
 """
 
 import re
@@ -30,13 +31,18 @@ TAG = re.compile(
     rf" ?{WORD} ([a-z0-9]+\.[a-z0-9-]+\.([0-9]{{1,12}})) ([a-z0-9-]+) ([a-z2-7]{{0,{DATA_CHARS_MAX}}})0?",
     re.ASCII,
 )
-"""Its groups are the id of the heartbeat, its sequence number, the fleet and DATA. The `0` shows that DATA was not cut."""
+"""Its groups are the id of the heartbeat, its sequence number, the fleet and DATA.
+
+The `0` shows that DATA was not cut.
+"""
 
 FIELDS = ("period_ms", "due_ns", "report", "early", "failed", "errors")
 """The fields of `canary.wire.encode` in DATA, one on each line. Later versions may append others."""
 
 TEXT_CHARS_MIN = 280
-"""The lowest limit on text with which a heartbeat of usual names still has its whole text and a short report."""
+"""The lowest limit on text with which a heartbeat of usual names still has its whole text and a short
+report.
+"""
 
 TEXT_MAX_MIN = 140
 """The lowest limit that leaves room for its tag."""
@@ -50,9 +56,10 @@ NESTING_MAX = 3
 def encode_text(heartbeat: Heartbeat, fleet: str, period_s: float, chars_max: int | None = None) -> str:
     """Return a heartbeat as the text of a chat message.
 
-    If it would be longer than `chars_max`, the text before the tag is cut, and then the oldest parts of the report for other
-    agents are left out. The shortest tag is returned even if it is too long. The length is counted in bytes of UTF-8, so that
-    the limit holds however the chat counts: JavaScript, for example, counts an emoji as two characters.
+    If it would be longer than `chars_max`, the text before the tag is cut, and then the oldest parts of the
+    report for other agents are left out. The shortest tag is returned even if it is too long. The length is
+    counted in bytes of UTF-8, so that the limit holds however the chat counts: JavaScript, for example,
+    counts an emoji as two characters.
     """
     message = wire.encode(heartbeat, fleet, period_s)
     text = str(message["text"])
@@ -78,8 +85,9 @@ def tag_chars(sender: CanaryName, fleet: str, period_s: float) -> int:
 def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire.Recognised]:
     """Return the heartbeats of `fleet` in a text or in a decoded JSON document, each once however many strings repeat it.
 
-    A heartbeat is intact if one string contains the text that was sent, also in HTML. The chat may add a name, markup or other
-    messages around it. Without `verbatim` only the tag must be unchanged, for chats that render the text, for example as Markdown.
+    A heartbeat is intact if one string contains the text that was sent, also in HTML. The chat may add a
+    name, markup or other messages around it. Without `verbatim` only the tag must be unchanged, for chats
+    that render the text, for example as Markdown.
     """
     heartbeats: dict[HeartbeatId, wire.Recognised] = {}
     for text in tagged_strings(message):
@@ -143,7 +151,10 @@ def _checksum(*parts: str) -> str:
 
 
 def tagged_strings(document: Any) -> Iterator[str]:
-    """Yield the strings of a document that may have a tag, in order. A string that is JSON is searched as a document."""
+    """Yield the strings of a document that may have a tag, in order.
+
+    A string that is JSON is searched as a document.
+    """
     # No recursion, because the chat decides how deep a document is.
     unread = [(document, 0)]
     while unread:

@@ -1,6 +1,7 @@
 """Texts for events, alerts and labels: of errors, and of what a chat sends.
 
-`DriverError` cleans the reason of every error, and a driver cleans the names that the chat gives its nodes and builds.
+`DriverError` cleans the reason of every error, and a driver cleans the names that the chat gives its nodes
+and builds.
 """
 
 import re
@@ -13,7 +14,10 @@ NAME_CHARS_MAX = 253
 """The maximum length of the name of a node, build or connection. A name in DNS has at most 253 characters."""
 
 READ_CHARS_MAX = 2**16
-"""How much of a text from outside is read to show its beginning. An answer may have megabytes, and cleaning them would stall the agent."""
+"""How much of a text from outside is read to show its beginning.
+
+An answer may have megabytes, and cleaning them would stall the agent.
+"""
 
 ESCAPES = re.compile(
     r"(?:\x1b\[|\x9b)[0-?]*[ -/]*[@-~]"  # a colour, or a movement of the cursor
@@ -24,14 +28,17 @@ ESCAPES = re.compile(
 
 
 CLIENT_REJECTED = re.compile(r"ALERT_(\w*CERTIFICATE\w*|UNKNOWN_CA|ACCESS_DENIED)")
-"""The reasons of OpenSSL for a server that does not accept the client's certificate, or demands one: RFC 8446, section 6.2."""
+"""The reasons of OpenSSL for a server that does not accept the client's certificate, or demands one: RFC
+8446, section 6.2.
+"""
 
 
 def clean_text(text: str, chars_max: int) -> str:
-    """Return a text as one line of printable characters. A line longer than `chars_max` is cut and ends with `…`.
+    """Return a text as one line of printable characters.
 
-    Escape sequences of terminals are removed. Other characters that a terminal, a page or a parser could act upon become
-    spaces: control characters, line ends, marks that change the direction of text, and lone surrogates.
+    A line longer than `chars_max` is cut and ends with `…`. Escape sequences of terminals are removed. Other
+    characters that a terminal, a page or a parser could act upon become spaces: control characters, line
+    ends, marks that change the direction of text, and lone surrogates.
     """
     text = text[: max(READ_CHARS_MAX, chars_max + 1)]
     if not text.isprintable():
@@ -42,10 +49,11 @@ def clean_text(text: str, chars_max: int) -> str:
 
 
 def body_text(body: bytes | bytearray) -> str:
-    """Return the beginning of an HTTP body as text. Of an HTML page, such as a proxy's error page, return only the words.
+    """Return the beginning of an HTTP body as text.
 
-    These are its first heading or preformatted text, else its title, else all its text. A paragraph right after the heading is
-    included, because Django gives the reason there.
+    Of an HTML page, such as a proxy's error page, return only the words. These are its first heading or
+    preformatted text, else its title, else all its text. A paragraph right after the heading is included,
+    because Django gives the reason there.
     """
     text = body[:READ_CHARS_MAX].decode(errors="replace").strip("\ufeff \t\r\n")
     if not text.startswith("<"):
@@ -105,8 +113,8 @@ def speaks_no_tls(error: BaseException) -> bool:
 def error_text(error: BaseException) -> str:
     """Return the text of an exception, or its class name if it has no text.
 
-    If TLS failed, the result describes that error instead, because httpx and trio do not repeat it: for example, `its
-    certificate fails: certificate has expired`.
+    If TLS failed, the result describes that error instead, because httpx and trio do not repeat it: for
+    example, `its certificate fails: certificate has expired`.
     """
     secure = tls_cause(error)
     if isinstance(secure, ssl.SSLCertVerificationError):

@@ -1,7 +1,7 @@
 """Get the tokens with which canaries prove to a chat who they are: JSON Web Tokens (JWT), except for Matrix.
 
-Either the agent has the chat's secret and signs the tokens, or a program that the operator names in `token_command`
-issues them. That program is started without a shell. Its contract:
+Either the agent has the chat's secret and signs the tokens, or a program that the operator names in
+`token_command` issues them. That program is started without a shell. Its contract:
 
     input   its arguments, in which `{user}` is replaced by the id of the user
     output  one token for this user on standard output, at most 8 KiB, within 5 s, and exit code 0
@@ -39,8 +39,10 @@ COMMANDS_MAX = 8
 OUTPUT_BYTES_MAX = 8192
 """The maximum size of a token. It is sent in a header, and servers accept headers of 8 KiB."""
 RETRY_S = 5.0
-"""The minimum time between two runs of `token_command` for one user if it fails, or if the chat refuses its tokens. It grows
-with each failure in a row, because the program may present a password, or ask a server that limits its requests."""
+"""The minimum time between two runs of `token_command` for one user if it fails, or if the chat refuses its
+tokens. It grows with each failure in a row, because the program may present a password, or ask a server that
+limits its requests.
+"""
 EXPIRY_S = 10.0
 """A token is not used for a new call if it expires within this time, because the call may take half of it."""
 
@@ -92,9 +94,9 @@ class IssuedTokens:
     async def user(self, name: str, *, may_wait: bool = True) -> str:
         """Return a valid access token for the user `name`, and run the `token_command` if none is kept.
 
-        With `may_wait`, it also runs when half of the token's life is over. Sends must not wait for that, since the delay
-        would be measured as the chat's. Raises InvalidRequest if the program gives no usable token, and OwnFault if this
-        machine cannot start a program.
+        With `may_wait`, it also runs when half of the token's life is over. Sends must not wait for that,
+        since the delay would be measured as the chat's. Raises InvalidRequest if the program gives no usable
+        token, and OwnFault if this machine cannot start a program.
         """
         kept = self._kept.setdefault(name, _Kept())
         if not may_wait and trio.current_time() < kept.expires_at:
@@ -194,14 +196,14 @@ class IssuedTokens:
     def _error(self, name: str, reason: str) -> InvalidRequest:
         # The cause comes first, because alerts quote the beginning.
         return InvalidRequest(
-            f"`token_command` ({self._shard.token_command[0]}) failed: {reason}; shard `{self._shard.name}` was not asked, "
-            f"because user `{name}` has no token"
+            f"`token_command` ({self._shard.token_command[0]}) failed: {reason}; "
+            f"shard `{self._shard.name}` was not asked, because user `{name}` has no token"
         )
 
 
 async def _outputs(process: trio.Process) -> tuple[bytes, bytes]:
-    # Returns standard output and the last 8 KiB of the error output. Kills the program if its standard output is larger than 8
-    # KiB.
+    # Returns standard output and the last 8 KiB of the error output. Kills the program if its standard output
+    # is larger than 8 KiB.
     output, errors = bytearray(), bytearray()
 
     async def read_errors() -> None:

@@ -56,34 +56,41 @@ from canary.events import Stamp
 from canary.memory import count_new_websocket
 
 HELLO_S = 5.0
-"""Timeout of the websocket handshake, counted from the TCP connection. The chat's first messages, up to a complete
-login, get the same time again: see `logging_in`."""
+"""Timeout of the websocket handshake, counted from the TCP connection. The chat's first messages, up to a
+complete login, get the same time again: see `logging_in`.
+"""
 CLOSE_WITHIN_S = 1.0
 """Time limit for closing a websocket in good order."""
 CHECK_EVERY_S, SILENT_CHECKS_MAX = 2.0, 2
 """A session that waits for data is checked every CHECK_EVERY_S seconds: it sends a ping. It is silent when
 SILENT_CHECKS_MAX checks in a row find that no frame arrived since the previous check.
 
-So a half-open connection is detected within 7 s. The pong is also the sign of life without which a missing heartbeat
-does not count, so it must arrive well within the pause allowance. The limit counts checks and not seconds, so that a
-stall of this program is not mistaken for silence of the chat.
+So a half-open connection is detected within 7 s. The pong is also the sign of life without which a missing
+heartbeat does not count, so it must arrive well within the pause allowance. The limit counts checks and not
+seconds, so that a stall of this program is not mistaken for silence of the chat.
 """
 
 ASK_CHECKS, ASKS_MAX = 2, 2
-"""After every ASK_CHECKS checks a session asks the chat itself for an answer, because a proxy may answer pings alone.
-The session is silent when ASKS_MAX of these requests in a row are unanswered.
+"""After every ASK_CHECKS checks a session asks the chat itself for an answer, because a proxy may answer
+pings alone. The session is silent when ASKS_MAX of these requests in a row are unanswered.
 
 So a chat that no longer answers is detected within 12 s.
 """
 
 SILENT = logging.Logger("canary.websocket", level=logging.CRITICAL + 1)
-"""Discards what the websocket library logs about a broken session. The SessionEnded error has the same information."""
+"""Discards what the websocket library logs about a broken session.
+
+The SessionEnded error has the same information.
+"""
 
 REDIRECTS = (300, 301, 302, 303, 307, 308)
 """The HTTP status of a redirect."""
 
 UNREAD_MAX = 16
-"""The number of messages that are kept for `receive`. While they are unread, nothing more is read from the socket."""
+"""The number of messages that are kept for `receive`.
+
+While they are unread, nothing more is read from the socket.
+"""
 
 
 class _Deflate(ClientPerMessageDeflateFactory):
@@ -107,7 +114,9 @@ DEFLATE = _Deflate(compress_settings={"memLevel": 1})
 OnMessage = Callable[[bytes, Arrival], None]
 Message = TypeVar("Message", covariant=True)
 Refusal = Callable[[int, bytes], AttachError]
-"""Converts a rejected handshake, given as HTTP status and body, to the error that it means in this protocol."""
+"""Converts a rejected handshake, given as HTTP status and body, to the error that it means in this
+protocol.
+"""
 
 
 @asynccontextmanager
@@ -129,7 +138,8 @@ async def open_websocket(
         url: address of the chat, http(s).
         path: is appended to `url`. It may contain a secret, so no error message shows it.
         chat: the chat's name in error messages.
-        refusal: a function that returns the error to raise if the server rejects the handshake. It gets the HTTP status
+        refusal: a function that returns the error to raise if the server rejects the handshake. It gets the
+        HTTP status
             and the body of the answer.
         subprotocols: the subprotocols to offer.
         headers: additional HTTP headers.
@@ -233,13 +243,14 @@ def _discard(message: object, arrival: Arrival) -> None:
 class DatedConnection:
     """A websocket connection that records when each message arrived.
 
-    Either call `receive` for each message, or call `listen` once. All frames of one read are processed at once, and all but
-    the last get an upper bound as their arrival time: `Stamp.COALESCED`. A text message that is not UTF-8 ends the
-    connection, as in browsers: RFC 6455, section 8.1.
+    Either call `receive` for each message, or call `listen` once. All frames of one read are processed at
+    once, and all but the last get an upper bound as their arrival time: `Stamp.COALESCED`. A text message
+    that is not UTF-8 ends the connection, as in browsers: RFC 6455, section 8.1.
 
-    `stream` is open, with TLS if the address demands it. A trio stream is read and written by tasks in `nursery`. A
-    `canary.drivers.net.reactor.Link` takes less CPU time and needs no tasks, so `nursery` may be None. `max_size` is the
-    limit of a message in bytes that `protocol` was given. `text_only` discards binary messages.
+    `stream` is open, with TLS if the address demands it. A trio stream is read and written by tasks in
+    `nursery`. A `canary.drivers.net.reactor.Link` takes less CPU time and needs no tasks, so `nursery` may be
+    None. `max_size` is the limit of a message in bytes that `protocol` was given. `text_only` discards binary
+    messages.
     """
 
     def __init__(
@@ -303,11 +314,12 @@ class DatedConnection:
         while self.response is None and self.protocol.handshake_exc is None:
             await self._changed.wait()
         if (error := self.protocol.handshake_exc) is not None:
-            # The library reports only that the connection ended. With TLS 1.3 the reason can be the client's certificate.
+            # The library reports only that the connection ended. With TLS 1.3 the reason can be the client's
+            # certificate.
             cause = self._link.failure
             raise error from cause if cause is not None and client_rejection(cause) else error.__cause__
 
-    # --- receiving: called by the reactor -------------------------------------------------------------------------------
+    # --- receiving: called by the reactor -------------------------------------------------------------------
 
     def _receive(self, data: bytes, arrival: Arrival) -> None:
         events = self._frames.feed(data) if data else self._frames.end()
@@ -327,9 +339,9 @@ class DatedConnection:
     def process_event(self, event: bytes | Event) -> None:
         """Process one complete message, one frame, or the server's answer to the opening handshake.
 
-        A message goes to the function given to `listen`, or is kept for `receive`. Frames of a divided message are
-        collected until it is complete. Other frames are ignored, because the package `websockets` has answered them
-        already. The answer to the handshake is stored in `response`.
+        A message goes to the function given to `listen`, or is kept for `receive`. Frames of a divided
+        message are collected until it is complete. Other frames are ignored, because the package `websockets`
+        has answered them already. The answer to the handshake is stored in `response`.
         """
         if type(event) is SkippedFrame:
             self._is_skipping = True
@@ -375,12 +387,13 @@ class DatedConnection:
                 self.protocol.fail(CloseCode.INVALID_DATA, "the chat sent text that is not UTF-8")
 
     def _flush(self) -> None:
-        # An empty entry stands for the end of what this side sends. The connection is closed soon after it anyway.
+        # An empty entry stands for the end of what this side sends. The connection is closed soon after it
+        # anyway.
         for data in self.protocol.data_to_send():
             if data:
                 self._link.write(data)
 
-    # --- for drivers ----------------------------------------------------------------------------------------------------
+    # --- for drivers ----------------------------------------------------------------------------------------
 
     @property
     def is_open(self) -> bool:
@@ -424,8 +437,8 @@ class DatedConnection:
     async def send(self, message: str | bytes, *, text: bool | None = None) -> None:
         """Send a message: `str` as a text message, `bytes` as a binary one.
 
-        With the keyword argument `text=True`, `bytes` are sent as a text message too. Raises ConnectionClosed if the
-        connection has ended.
+        With the keyword argument `text=True`, `bytes` are sent as a text message too. Raises ConnectionClosed
+        if the connection has ended.
         """
         if not self.is_open:
             raise await self.ended()
@@ -457,7 +470,8 @@ class DatedConnection:
     async def ended(self) -> ConnectionClosed:
         """Wait until the other side has closed the connection, but at most 1 s, then close it on this side.
 
-        Returns the reason for the end, as a ConnectionClosed error. If a bug has ended the connection, it is raised.
+        Returns the reason for the end, as a ConnectionClosed error. If a bug has ended the connection, it is
+        raised.
         """
         await self._wait_closed()
         reason = self._abort()
@@ -545,7 +559,8 @@ class Silence:
     def check(self, alive_at: float) -> None:
         """Raise SessionEnded if the last two pings were not answered, and no other data has arrived either.
 
-        Call this method before each ping. `alive_at` is the time at which data last arrived, in monotonic seconds.
+        Call this method before each ping. `alive_at` is the time at which data last arrived, in monotonic
+        seconds.
         """
         is_silent = alive_at == self._checked_alive_at
         self._silent_checks = self._silent_checks + 1 if is_silent else 0
@@ -554,7 +569,10 @@ class Silence:
         self._checked_alive_at = alive_at
 
     def skip(self) -> None:
-        """Call this in place of `check` if the connection is alive and no ping is sent. The next `check` then passes."""
+        """Call this in place of `check` if the connection is alive and no ping is sent.
+
+        The next `check` then passes.
+        """
         self._checked_alive_at = -inf
 
 
@@ -634,7 +652,8 @@ def how_ended(error: ConnectionClosed) -> str:
 def is_violation(error: ConnectionClosed) -> bool:
     """Return True if the end of a websocket shows that the chat broke the protocol.
 
-    A close from this side counts: while a session is read, it has no other reason than a violation, such as an unanswered
-    ping. A close from the chat counts if its code is 1000, because official clients do not reconnect after that.
+    A close from this side counts: while a session is read, it has no other reason than a violation, such as
+    an unanswered ping. A close from the chat counts if its code is 1000, because official clients do not
+    reconnect after that.
     """
     return is_closed_by_us(error) or chat_closed_with(error, CloseCode.NORMAL_CLOSURE)

@@ -1,9 +1,9 @@
 """The records that the parts of canary exchange: facts that were observed, and findings that the judge derives from them.
 
-The fleet (`canary/fleet/`) creates facts, the judge (`canary/judge/`) turns them into findings, and the outputs read both.
-All records are immutable and compare by value. Fields named `at` or `..._at` are monotonic seconds of this agent
-(`trio.current_time()`) and serve for judging; fields named `wall` or `..._wall` are Unix time in seconds and serve for people and for
-other machines.
+The fleet (`canary/fleet/`) creates facts, the judge (`canary/judge/`) turns them into findings, and the
+outputs read both. All records are immutable and compare by value. Fields named `at` or `..._at` are monotonic
+seconds of this agent (`trio.current_time()`) and serve for judging; fields named `wall` or `..._wall` are
+Unix time in seconds and serve for people and for other machines.
 
 Import the names from here, not from the files of this package. It imports no other part of canary.
 """

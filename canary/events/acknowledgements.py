@@ -6,7 +6,10 @@ from canary.events.incidents import Incident
 
 
 class Acknowledgement(Struct, frozen=True, gc=False):
-    """States that a person works on an incident. It holds until the incident ends or gets worse, and changes no figure."""
+    """States that a person works on an incident.
+
+    It holds until the incident ends or gets worse, and changes no figure.
+    """
 
     id: str
     """The same in all agents that have taken it over."""
@@ -27,6 +30,7 @@ class Acknowledgement(Struct, frozen=True, gc=False):
         return self.until_wall is None or wall < self.until_wall
 
     def is_about(self, incident: Incident) -> bool:
-        # Ids are times in whole seconds, so another agent may have the same id for an incident of another shard.
+        # Ids are times in whole seconds, so another agent may have the same id for an incident of another
+        # shard.
         shards = self.state.shards if self.state else ()
         return incident.id in self.incidents and not set(incident.shards).isdisjoint(shards)

@@ -15,7 +15,10 @@ class Tier(Word):
     OK = "ok"
     """No failure is suspected."""
     SUSPECT = "suspect"
-    """A failure is likely, but not certain enough to page. On a healthy fleet this happens about once an hour at most."""
+    """A failure is likely, but not certain enough to page.
+
+    On a healthy fleet this happens about once an hour at most.
+    """
     PAGE = "page"
     """A failure is nearly certain, and people are alerted."""
 
@@ -33,17 +36,22 @@ class Alarm(Struct, frozen=True, gc=False):
     """The state before. If both are PAGE, another kind of failure has been detected."""
     at: float
     evidence_rounds: float
-    """The strength of the evidence: a healthy shard shows as much by chance once in this number of periods."""
+    """The strength of the evidence: a healthy shard shows as much by chance once in this number of
+    periods.
+    """
     loss: float
     """The estimated share of trials that fail where the evidence is strongest, from 0 to 1."""
     onset_at: float
-    """The estimated start of the failure: the due time of the first heartbeat that failed where the evidence is strongest."""
+    """The estimated start of the failure: the due time of the first heartbeat that failed where the evidence
+    is strongest.
+    """
     routes: tuple[Route, ...]
     """The routes with evidence of their own, strongest first."""
     kind: Kind = Kind.UNDELIVERED
     """The kind of failure with the strongest evidence.
 
-    UNDELIVERED only means that heartbeats do not arrive in time. Lookups decide later whether they are lost."""
+    UNDELIVERED only means that heartbeats do not arrive in time. Lookups decide later whether they are lost.
+    """
     is_ticket: bool = False
     """True for a slowdown in the state PAGE, if `[detection] slow_pages` is false."""
 
@@ -174,9 +182,13 @@ class Topology(Struct, frozen=True, gc=False):
     rooms_server: str = ""
     """The name of the other service that has the shard's rooms. Empty if the shard has them itself."""
     is_described: bool = False
-    """True if the operator has described the chat's protocol, so that a failure may be a mistake in the description."""
+    """True if the operator has described the chat's protocol, so that a failure may be a mistake in the
+    description.
+    """
     shared_parts: str = ""
-    """What the nodes of this kind of server share, for the advice in an alert, such as `on Synapse: Redis`."""
+    """What the nodes of this kind of server share, for the advice in an alert, such as
+    `on Synapse: Redis`.
+    """
     is_balanced: bool = False
     """True if the test clients use one address, where a load balancer may choose their nodes."""
 
@@ -229,7 +241,10 @@ class Recovering(Struct, frozen=True, gc=False):
     since_wall: float
     """When the last failure was due."""
     resolves_wall: float
-    """When the incident will be resolved if nothing fails until then. It moves if the tests come slower than expected."""
+    """When the incident will be resolved if nothing fails until then.
+
+    It moves if the tests come slower than expected.
+    """
     gone_builds: tuple[str, ...] = ()
     """The suspected builds that no node of its shards runs any more."""
 
@@ -259,7 +274,10 @@ class Blind(Struct, frozen=True, gc=False):
     since_at: float
     reason: str
     over: bool
-    """True if the agent can judge again. False if its faults have lasted for the time `[agent] void_alarm`."""
+    """True if the agent can judge again.
+
+    False if its faults have lasted for the time `[agent] void_alarm`.
+    """
     is_start_refused: bool = False
     """True if the agent has ended at its start, because the chat refuses it and has never accepted it."""
 

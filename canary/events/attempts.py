@@ -19,7 +19,10 @@ class Operation(Word):
 
 
 class Stage(Struct, frozen=True, gc=False):
-    """One part of an attempt. It has no path, header or text of an answer, because these may contain a secret."""
+    """One part of an attempt.
+
+    It has no path, header or text of an answer, because these may contain a secret.
+    """
 
     name: str
     """Such as `dns`, `tcp`, `tls`, `handshake`, `login` and `subscribe`, or the method of an HTTP request."""

@@ -13,7 +13,9 @@ class Availability(Struct, frozen=True, gc=False):
     arrived: float = 0.0
     """Confirmed by the shard, and received by the deadline."""
     failed: float = 0.0
-    """Late or missing, also because the send was refused, unanswered or skipped, or because a session was missing."""
+    """Late or missing, also because the send was refused, unanswered or skipped, or because a session was
+    missing.
+    """
     replaced: float = 0.0
     """Not due: the sender or the receiver was between two sessions for a short time, as during a deploy."""
     unwatched: float = 0.0
@@ -72,6 +74,9 @@ class Measured(Struct, frozen=True, gc=False):
     final: tuple[Counted, ...]
     """Each delivery is in this field of exactly one event, so these counts can be added up."""
     provisional: tuple[Counted, ...]
-    """The deliveries whose counts may still change; an overdue one counts as failed. They replace those of the event before."""
+    """The deliveries whose counts may still change; an overdue one counts as failed.
+
+    They replace those of the event before.
+    """
     shorter_periods_s: tuple[tuple[str, float], ...] = ()
     """Each shard that has a shorter period, with that period."""

@@ -128,9 +128,9 @@ EVENT_NAMES: dict[type[Event], str] = {
 class FailureHandler:
     """A function in `EventHandlers` that need not get the events of deliveries that go well.
 
-    The agent then need not create these events, which are nearly all. `handle` gets every event that reports anything else,
-    and may get some of them too. For the others, `on_success` is called with the monotonic time of a success, once for
-    several. An expectation is no success.
+    The agent then need not create these events, which are nearly all. `handle` gets every event that reports
+    anything else, and may get some of them too. For the others, `on_success` is called with the monotonic
+    time of a success, once for several. An expectation is no success.
     """
 
     def __init__(
@@ -144,10 +144,11 @@ class FailureHandler:
 
 
 class EventHandlers(dict[type[Any], Callable[[Any], None]]):
-    """Maps event types to functions. Call it with an event to pass that to its function; other types are ignored.
+    """Maps event types to functions.
 
-    A sender of events may read the map once and call the functions directly. That matters because most readers need few of the
-    six events that follow from a delivery.
+    Call it with an event to pass that to its function; other types are ignored. A sender of events may read
+    the map once and call the functions directly. That matters because most readers need few of the six events
+    that follow from a delivery.
     """
 
     def __call__(self, event: Event) -> None:

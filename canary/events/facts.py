@@ -20,7 +20,10 @@ class Stamp(Word):
     """The kernel's time for one read that contained several frames, or that waited for a resent packet. It is
     an upper bound."""
     USER = "user"
-    """The time at which the program read the frame. The program's own load can make it later than the arrival."""
+    """The time at which the program read the frame.
+
+    The program's own load can make it later than the arrival.
+    """
 
 
 class Oracle(Word):
@@ -90,13 +93,17 @@ AGENT_LATE = "the agent was late"
 """Two reasons of `Skipped`."""
 
 _EXCUSES_IN_OLD_RECORDS = {"no session": Excuse.NO_SESSION, "the agent was late": Excuse.AGENT_LATE}
-"""The journals of earlier versions have a `reason` and no `cause`. These texts stay, also if the reasons are reworded."""
+"""The journals of earlier versions have a `reason` and no `cause`.
+
+These texts stay, also if the reasons are reworded.
+"""
 
 
 class Skipped(Struct, frozen=True, gc=False):
     """The event that a due heartbeat was not sent, for example because its sender had no connection.
 
-    A skipped heartbeat raises no alarm. Its deliveries count against the availability, unless the agent was at fault.
+    A skipped heartbeat raises no alarm. Its deliveries count against the availability, unless the agent was
+    at fault.
     """
 
     sender: CanaryName
@@ -129,7 +136,10 @@ class Acked(Struct, frozen=True, gc=False):
 
 
 class Refused(Struct, frozen=True, gc=False):
-    """The event that the chat service rejected a heartbeat. In contrast to `Unanswered`, it was certainly not accepted."""
+    """The event that the chat service rejected a heartbeat.
+
+    In contrast to `Unanswered`, it was certainly not accepted.
+    """
 
     heartbeat: HeartbeatId
     at: float
@@ -192,18 +202,23 @@ class Detached(Struct, frozen=True, gc=False):
     at: float
     reason: str
     violation: bool = False
-    """True if the shard broke its own protocol: no greeting, no pong, a close code that rejects clients, or a valid token
-    refused. False for an ordinary end, which a restart or a network problem can cause."""
+    """True if the shard broke its own protocol: no greeting, no pong, a close code that rejects clients, or a
+    valid token refused. False for an ordinary end, which a restart or a network problem can cause.
+    """
     bug: bool = False
-    """True if a bug in canary or its driver ended the session, or kept it from opening. Also if its login was held back
-    or had expired. That proves nothing about the shard."""
+    """True if a bug in canary or its driver ended the session, or kept it from opening. Also if its login was
+    held back or had expired. That proves nothing about the shard.
+    """
     refused: bool = False
     """True if a server was reached and did not let the test client in. So this machine's network works."""
     is_remote: bool = False
     """True if the test client's server works, and cannot reach the other server that has a room. So its node
     is not down."""
     node: str = ""
-    """In a shard with `address_per_node`: the node that ended the session or did not open it. It may never have had a session."""
+    """In a shard with `address_per_node`: the node that ended the session or did not open it.
+
+    It may never have had a session.
+    """
     is_orderly: bool = False
     """True if the chat has closed a session in order. That fails only if the test client misses a
     heartbeat."""
@@ -254,7 +269,10 @@ class Received(Struct, frozen=True, gc=False):
     intact: bool
     """True if the digest of the message that arrived equals the digest that was sent."""
     fan_out_span_id: str = ""
-    """The id (16 hex digits) of the server's span that delivered the message, if the event names one. Else empty."""
+    """The id (16 hex digits) of the server's span that delivered the message, if the event names one.
+
+    Else empty.
+    """
     fan_out_wall: float | None = None
     """When that span began, as Unix time on the server's clock. None if the event does not contain it."""
 
@@ -262,8 +280,8 @@ class Received(Struct, frozen=True, gc=False):
 class Looked(Struct, frozen=True, gc=False):
     """The result of one lookup: whether the chat service has a certain heartbeat.
 
-    `oracle` is the place that was searched: the message store, or the replay of missed messages, which the service sends to a
-    client that reconnects.
+    `oracle` is the place that was searched: the message store, or the replay of missed messages, which the
+    service sends to a client that reconnects.
     """
 
     heartbeat: HeartbeatId
@@ -275,9 +293,14 @@ class Looked(Struct, frozen=True, gc=False):
     node: str
     asker: CanaryName = CanaryName("")
     is_stranded: bool = False
-    """True if it was found on its sender's server, and the asker's server, which has a store of its own, did not have it."""
+    """True if it was found on its sender's server, and the asker's server, which has a store of its own, did
+    not have it.
+    """
     span_id: str | UnsetType = UNSET
-    """The span that the request named as its parent. A request for several heartbeats names that of the first."""
+    """The span that the request named as its parent.
+
+    A request for several heartbeats names that of the first.
+    """
 
 
 class Tried(Struct, frozen=True, gc=False):
@@ -293,8 +316,9 @@ class Tried(Struct, frozen=True, gc=False):
     oracle: Oracle | None = None
     """The place that was read. None for other calls."""
     excused: bool = False
-    """True if this machine, its proxy, or a bug in canary or its driver caused the error, or a login that was held back or had
-    expired. That proves nothing about the shard."""
+    """True if this machine, its proxy, or a bug in canary or its driver caused the error, or a login that was
+    held back or had expired. That proves nothing about the shard.
+    """
     remedy: str = ""
     """What the operator must change, if the chat forbids this call and has never permitted it.
     That is an error in the configuration and no failure of the shard."""
@@ -341,14 +365,16 @@ class Stalled(Struct, frozen=True, gc=False):
     lasted_s: float
     reason: str = "the agent stalled"
     cause: StallCause | None = None
-    """None for any other cause, such as a fault of this machine's network, and in records of earlier versions."""
+    """None for any other cause, such as a fault of this machine's network, and in records of earlier
+    versions.
+    """
 
 
 class Delayed(Struct, frozen=True, gc=False):
     """The event that the agent was delayed for up to `lasted_s` seconds, until the time `at`.
 
-    This delay is subtracted from the measured latencies, so that the chat service is not blamed for it. A pause that is long
-    enough to miss messages is reported as `Stalled` too.
+    This delay is subtracted from the measured latencies, so that the chat service is not blamed for it. A
+    pause that is long enough to miss messages is reported as `Stalled` too.
     """
 
     at: float
@@ -367,8 +393,8 @@ class Resumed(Struct, frozen=True, gc=False):
 class Discovered(Struct, frozen=True, gc=False):
     """The event that a heartbeat of another agent arrived, or was found in the message store.
 
-    The other agent has its own clock. `due_at` and `due_wall` are converted with the wall clocks as both agents read them when
-    they started, so their error stays the same until one of them restarts.
+    The other agent has its own clock. `due_at` and `due_wall` are converted with the wall clocks as both
+    agents read them when they started, so their error stays the same until one of them restarts.
     """
 
     heartbeat: HeartbeatId
@@ -435,7 +461,9 @@ class ProbeStep(Struct, frozen=True, gc=False):
     span_id: str = ""
     """The id of the span that the call named to the chat as its parent, 16 hex digits."""
     is_stale_setting: bool = False
-    """True if `remedy` concerns canary's configuration, so that the error is none of the chat even if the function has worked."""
+    """True if `remedy` concerns canary's configuration, so that the error is none of the chat even if the
+    function has worked.
+    """
     is_slow: bool = False
     """True if the call reads or uploads, and took longer than a user would wait."""
     is_rate_limited: bool = False
@@ -456,9 +484,10 @@ class Excused(Struct, frozen=True, gc=False):
 
 
 class ProbeFact(Struct, frozen=True, gc=False):
-    """A fact about a probe, or about the session of a user of the probes. Only the judge of its function reads `fact`.
+    """A fact about a probe, or about the session of a user of the probes.
 
-    To that judge a probe is a heartbeat, whose id has the function as a fourth part: `k3x9.us-probe-1.42.edit`.
+    Only the judge of its function reads `fact`. To that judge a probe is a heartbeat, whose id has the
+    function as a fourth part: `k3x9.us-probe-1.42.edit`.
     """
 
     function: str
@@ -477,9 +506,15 @@ class ProbeFact(Struct, frozen=True, gc=False):
     )
     at: float
     probe: HeartbeatId = HeartbeatId("")
-    """The probe to which the fact belongs. Its second part names the prober of the round, which need not be its sender."""
+    """The probe to which the fact belongs.
+
+    Its second part names the prober of the round, which need not be its sender.
+    """
     receivers: tuple[CanaryName, ...] = ()
-    """With `Sent` and `Skipped`: the only users that this probe concerns, also those that must see nothing. Empty: all."""
+    """With `Sent` and `Skipped`: the only users that this probe concerns, also those that must see nothing.
+
+    Empty: all.
+    """
     is_short: bool = False
     """Whether the probe leaves out the long wait that its function usually has."""
 

@@ -94,7 +94,10 @@ class Trail(Struct):
 
 
 class FleetMemory(Struct):
-    """What a fleet needs after a restart to go on testing where it has failed. The fleet updates it in place."""
+    """What a fleet needs after a restart to go on testing where it has failed.
+
+    The fleet updates it in place.
+    """
 
     seats: dict[str, FailingSeat] = {}
     """By the name of the test client."""

@@ -23,15 +23,21 @@ UNKNOWN = "unknown"
 """The name of a node or build that is not known."""
 
 ACCEPTED = "accepted"
-"""The answer to a heartbeat that the shard accepted, as in `Closed.answer`. Any other answer is the reason why not.
+"""The answer to a heartbeat that the shard accepted, as in `Closed.answer`.
 
-It is a code and no wording: journals, JSON and the labels of metrics contain it."""
+Any other answer is the reason why not. It is a code and no wording: journals, JSON and the labels of metrics
+contain it.
+"""
 
 
 class Word(Enum):
-    """Base class for enums whose members are often dictionary keys. It makes such lookups faster than `Enum` does."""
+    """Base class for enums whose members are often dictionary keys.
 
-    # Each member exists once, so its identity is a valid hash. `Enum.__hash__` would be a Python call for each lookup.
+    It makes such lookups faster than `Enum` does.
+    """
+
+    # Each member exists once, so its identity is a valid hash. `Enum.__hash__` would be a Python call for
+    # each lookup.
     __hash__ = object.__hash__
 
 
@@ -90,8 +96,9 @@ class Shape(Struct, frozen=True, gc=False, cache_hash=True):
     """
 
     channel: str = ""
-    """The channel that carries the heartbeat, as `type:id`. Empty in records from versions that had one channel per
-    shard."""
+    """The channel that carries the heartbeat, as `type:id`. Empty in records from versions that had one
+    channel per shard.
+    """
     size: str = "small"
     """`small`, or `large`: the chat's event for the message is larger than 4096 bytes."""
     text: str = "ascii"
@@ -109,7 +116,9 @@ class Labels(Struct, frozen=True, gc=False, cache_hash=True):
     receiver: End
     shape: Shape = Shape()
     session: str = "new"
-    """`old` if the receiver's session had been up for at least a minute when the heartbeat was sent, else `new`."""
+    """`old` if the receiver's session had been up for at least a minute when the heartbeat was sent, else
+    `new`.
+    """
 
     @property
     def nodes(self) -> tuple[str, str]:
@@ -131,7 +140,10 @@ class Heartbeat(Struct, frozen=True, gc=False):
     seq: int
     """The sequence number: counts the heartbeats of one sender from 0."""
     due_at: float
-    """The intended send time in monotonic seconds of this agent (`trio.current_time()`). Latency is measured from it."""
+    """The intended send time in monotonic seconds of this agent (`trio.current_time()`).
+
+    Latency is measured from it.
+    """
     due_wall: float
     """The same moment in Unix time, in seconds."""
     shape: Shape = Shape()
@@ -140,23 +152,33 @@ class Heartbeat(Struct, frozen=True, gc=False):
     def trace_id(self) -> str:
         """Return the id of this heartbeat's trace: 32 hex digits.
 
-        It is derived from the heartbeat's id, so that sender, journal and exporter agree on it without exchanging it.
+        It is derived from the heartbeat's id, so that sender, journal and exporter agree on it without
+        exchanging it.
         """
         return trace_id(self.id)
 
     @property
     def send_span_id(self) -> str:
-        """Return the id of the span for sending this heartbeat: 16 hex digits. It is the parent of the servers' spans."""
+        """Return the id of the span for sending this heartbeat: 16 hex digits.
+
+        It is the parent of the servers' spans.
+        """
         return span_id("send", self.id)
 
     @property
     def traceparent(self) -> str:
-        """Return the W3C `traceparent` header that is sent with this heartbeat. Its sampled flag is always set."""
+        """Return the W3C `traceparent` header that is sent with this heartbeat.
+
+        Its sampled flag is always set.
+        """
         return f"00-{self.trace_id}-{self.send_span_id}-01"
 
 
 class SendAnswer(Word):
-    """The shard's answer to the send of a heartbeat. The sender reports it to other agents, in `SenderReport`."""
+    """The shard's answer to the send of a heartbeat.
+
+    The sender reports it to other agents, in `SenderReport`.
+    """
 
     ACCEPTED = "accepted"
     REFUSED = "refused"
@@ -185,14 +207,20 @@ class EarlierSend(Struct, frozen=True, gc=False):
 class SenderReport(Struct, frozen=True, gc=False):
     """Data about the sender of a heartbeat, which the heartbeat carries to other agents.
 
-    It contains the chat server that accepts the heartbeat, the possible error of the sender's clock, and which earlier
-    heartbeats the chat service accepted.
+    It contains the chat server that accepts the heartbeat, the possible error of the sender's clock, and
+    which earlier heartbeats the chat service accepted.
     """
 
     machine: str = ""
-    """Identifies the running kernel of the sender's machine. Agents with the same value read the same clock."""
+    """Identifies the running kernel of the sender's machine.
+
+    Agents with the same value read the same clock.
+    """
     step_s: float = 0.0
-    """How far the wall clock was set since the agent started. The due time of the heartbeat does not include it."""
+    """How far the wall clock was set since the agent started.
+
+    The due time of the heartbeat does not include it.
+    """
     error_s: float | None = None
     """The largest error of the wall clock by the kernel's own estimate. None: unknown."""
     lag_s: float = 0.0
@@ -203,7 +231,9 @@ class SenderReport(Struct, frozen=True, gc=False):
     earlier: tuple[EarlierSend, ...] = ()
     """The heartbeats before this one, the latest first, without a gap."""
     early: tuple[tuple[str, float], ...] = ()
-    """Machines whose heartbeats arrive at the sender's machine before they were sent, by its clock, and how many seconds before."""
+    """Machines whose heartbeats arrive at the sender's machine before they were sent, by its clock, and how
+    many seconds before.
+    """
     failed: tuple[HeartbeatId, ...] = ()
     """Heartbeats that failed at a test client of any agent. Each agent that reads this exports its part of
     their traces."""
@@ -227,13 +257,19 @@ def sender_of(heartbeat: HeartbeatId) -> CanaryName:
 
 
 def trace_id(heartbeat: HeartbeatId) -> str:
-    """Return the id of a heartbeat's trace, 32 hex digits, computed from the heartbeat's id. The probes of a round share one."""
+    """Return the id of a heartbeat's trace, 32 hex digits, computed from the heartbeat's id.
+
+    The probes of a round share one.
+    """
     is_probe = heartbeat.count(".") > 2  # its id has the function as a fourth part
     return _hex_id("trace", round_of(heartbeat) if is_probe else heartbeat, 16)
 
 
 def span_id(role: str, name: HeartbeatId) -> str:
-    """Return the id of a span of a heartbeat or an attempt, 16 hex digits. A span that is exported twice has the same id."""
+    """Return the id of a span of a heartbeat or an attempt, 16 hex digits.
+
+    A span that is exported twice has the same id.
+    """
     return _hex_id(role, name, 8)
 
 
@@ -248,7 +284,10 @@ def round_of(probe: HeartbeatId) -> HeartbeatId:
 
 
 def trace_url(view: str, heartbeat: HeartbeatId) -> str:
-    """Return `view` with the trace id of this heartbeat in place of `{trace_id}`. An empty `view` gives an empty URL."""
+    """Return `view` with the trace id of this heartbeat in place of `{trace_id}`.
+
+    An empty `view` gives an empty URL.
+    """
     return view.replace("{trace_id}", trace_id(heartbeat))
 
 

@@ -44,7 +44,10 @@ class FailureRecord(Struct, frozen=True, gc=False):
 
     id: IncidentId
     kind: Kind
-    """The most severe kind that paged. A kind that was brief compared with another one is only listed in `also`."""
+    """The most severe kind that paged.
+
+    A kind that was brief compared with another one is only listed in `also`.
+    """
     shards: tuple[str, ...]
     scope: Scope
     earlier: tuple[Scope, ...]
@@ -68,18 +71,26 @@ class FailureRecord(Struct, frozen=True, gc=False):
     reason: str = ""
     """The most frequent error text of the shard or of the connection to it. Empty if there was none."""
     counted_wall: float = 0.0
-    """The time up to which the rates of scope and lookups are counted. 0 in records of versions that did not store it."""
+    """The time up to which the rates of scope and lookups are counted.
+
+    0 in records of versions that did not store it.
+    """
     if not TYPE_CHECKING:  # see `_RESERVED`
         maintenance: str = ""
         paged_wall: float | None = None
     deliveries: Rate = Rate(0, 0)
-    """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the mean share.
+    """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the
+    mean share.
 
     Those that its failed sends or lost sessions have prevented count as failed.
     While sends fail or some nodes are down, only the agent's own senders count.
-    For a function that is probed, these are the results of its probes."""
+    For a function that is probed, these are the results of its probes.
+    """
     unfound: int = 0
-    """Missing heartbeats that the store has not returned so far, and that are still looked up. They are not counted in `stored`."""
+    """Missing heartbeats that the store has not returned so far, and that are still looked up.
+
+    They are not counted in `stored`.
+    """
     deploys: tuple[Deploy, ...] = ()
     """The deploys on its shards that may have caused it, oldest first."""
     outages: tuple[Outage, ...] = ()
@@ -91,9 +102,15 @@ class FailureRecord(Struct, frozen=True, gc=False):
     topology: Topology = Topology()
     """The architecture of the failing shards, if they all have the same."""
     stranded: int = 0
-    """Missing heartbeats that were stored on their sender's server, and not on their receiver's. `stored` counts them as found."""
+    """Missing heartbeats that were stored on their sender's server, and not on their receiver's.
+
+    `stored` counts them as found.
+    """
     current: Rate = Rate(0, 0)
-    """As `deliveries`, for the last rounds: the share that fails now. Its total is 0 unless the state is failing and it is known."""
+    """As `deliveries`, for the last rounds: the share that fails now.
+
+    Its total is 0 unless the state is failing and it is known.
+    """
     worst: Rate = Rate(0, 0)
     """As `deliveries`, for the worst stretch between two changes of the share. It is at least `current` and
     `deliveries`. Its total is 0 in records of earlier versions."""
@@ -104,20 +121,29 @@ class FailureRecord(Struct, frozen=True, gc=False):
     escalations: int = 0
     """How often it has paged again, because users suffered far more."""
     late_s: float | None = None
-    """For the kind `late` of a function: the usual time from the call to its result. For `unreadable` text: the time that reads take,
-    if they do succeed. None if it is not known."""
+    """For the kind `late` of a function: the usual time from the call to its result. For `unreadable` text:
+    the time that reads take, if they do succeed. None if it is not known.
+    """
     is_rate_limited: bool = False
-    """For the kind `rejected` of a function: the chat answers with its rate limit, although canary keeps to the documented one."""
+    """For the kind `rejected` of a function: the chat answers with its rate limit, although canary keeps to
+    the documented one.
+    """
     cleared_builds: tuple[str, ...] = ()
     """The suspected builds that no node of its shards runs any more, although it has gone on failing."""
     withdrawn_builds: tuple[str, ...] = ()
-    """The other suspected builds that no node of its shards runs any more. No test has yet shown that it fails without them."""
+    """The other suspected builds that no node of its shards runs any more.
+
+    No test has yet shown that it fails without them.
+    """
     users: FailingUsers | None = None
     """Set if the failure affects certain test accounts, whichever node they use."""
     if not TYPE_CHECKING:
         parts: tuple[()] = ()
     episodes: tuple[Episode, ...] = ()
-    """What has failed, in the order of time: the first episode and the latest ones. Empty in records of earlier versions."""
+    """What has failed, in the order of time: the first episode and the latest ones.
+
+    Empty in records of earlier versions.
+    """
     restarting: tuple[str, ...] = ()
     """The nodes that keep dropping out and returning; `unknown` for one without a name. Such an incident is a
     ticket, and has no scope."""
@@ -223,7 +249,10 @@ class FailureRecord(Struct, frozen=True, gc=False):
 
     @property
     def ended_wall(self) -> float | None:
-        """When the failure ended, or None while it `is_failing`. Records of earlier versions have only their resolution."""
+        """When the failure ended, or None while it `is_failing`.
+
+        Records of earlier versions have only their resolution.
+        """
         if self.is_failing:
             return None
         return self.last_failure_wall or self.resolved_wall
@@ -364,7 +393,10 @@ _OCCASIONS_IN_OLD_RECORDS = {
     "still open when the agent was started again": Occasion.CARRIED,
     "none of its routes is in the plan any more": Occasion.UNPLANNED,
 }
-"""The records of earlier versions have a `reason` and no `occasion`. These texts stay, also if the reasons are reworded."""
+"""The records of earlier versions have a `reason` and no `occasion`.
+
+These texts stay, also if the reasons are reworded.
+"""
 
 
 class IncidentChanged(Struct, frozen=True, gc=False):

@@ -20,7 +20,9 @@ class NodesListed(Struct, frozen=True, gc=False):
     left: tuple[str, ...] = ()
     """The nodes that have left the name lately, and on which no test client has a session."""
     returned: tuple[str, ...] = ()
-    """The nodes that were down or not listed, and have now opened a session with the same address, name and build."""
+    """The nodes that were down or not listed, and have now opened a session with the same address, name and
+    build.
+    """
     listed: tuple[str, ...] = ()
     """The names of the nodes that are listed now, sorted. With DNS, a node that reports a name of its own is
     called by its address until its first session."""
@@ -71,7 +73,10 @@ class NodesReached(Struct, frozen=True, gc=False):
 
 
 class UsersRefused(Struct, frozen=True, gc=False):
-    """The spare users that the chat has never accepted, which are not tested. The event comes when this list changes."""
+    """The spare users that the chat has never accepted, which are not tested.
+
+    The event comes when this list changes.
+    """
 
     shard: str
     at: float

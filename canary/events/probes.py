@@ -42,10 +42,16 @@ class Probed(Struct, frozen=True, gc=False):
     due_wall: float
     at: float
     observations: tuple[Observation, ...]
-    """One for each route from the sender. If the chat refused the probe, all have failed. If it was skipped, none is judged."""
+    """One for each route from the sender.
+
+    If the chat refused the probe, all have failed. If it was skipped, none is judged.
+    """
     steps: tuple[ProbeStep, ...] = ()
     remedy: str = ""
-    """What the operator must change, if the function is switched off and has not worked before. No observation is judged then."""
+    """What the operator must change, if the function is switched off and has not worked before.
+
+    No observation is judged then.
+    """
 
     @property
     def has_failed(self) -> bool:
@@ -67,6 +73,11 @@ class ProbesDue(Struct, frozen=True, gc=False):
     """The users that must each make one now."""
     at: float
     short_until_at: float | None = None
-    """Until this time the regular probes of all users are as short as the extra ones. `senders` may then be empty."""
+    """Until this time the regular probes of all users are as short as the extra ones.
+
+    `senders` may then be empty.
+    """
     routes: tuple[Route, ...] = ()
-    """The routes that a probe with a single receiver prefers, because only they can show the end of the failure."""
+    """The routes that a probe with a single receiver prefers, because only they can show the end of the
+    failure.
+    """

@@ -10,8 +10,8 @@ from canary.events.heartbeats import CanaryName, Heartbeat, HeartbeatId, Labels,
 class Live(Word):
     """The state of live delivery: whether a heartbeat has arrived through a receiver's open connection.
 
-    Examples are expected, arrived and missed. A missed heartbeat may still be in the message store. `Verdict` is the result
-    after the lookups.
+    Examples are expected, arrived and missed. A missed heartbeat may still be in the message store. `Verdict`
+    is the result after the lookups.
     """
 
     EXPECTED = "expected"
@@ -19,11 +19,16 @@ class Live(Word):
     ARRIVED = "arrived"
     """Arrived through the receiver's open connection before the deadline."""
     OVERDUE = "overdue"
-    """Not arrived after the pause allowance (`[heartbeat] pause_allowance`). The deadline has not yet passed."""
+    """Not arrived after the pause allowance (`[heartbeat] pause_allowance`).
+
+    The deadline has not yet passed.
+    """
     MISSED = "missed"
     """Not arrived by the deadline. The detector does not revise this, even if the heartbeat arrives later."""
     EXCUSED = "excused"
-    """Not counted: the receiver had no session, the shard did not accept the heartbeat, or the agent itself had a fault."""
+    """Not counted: the receiver had no session, the shard did not accept the heartbeat, or the agent itself
+    had a fault.
+    """
 
 
 class Verdict(Word):
@@ -46,8 +51,9 @@ class Verdict(Word):
     DETACHED = "detached"
     """The receiver had no session."""
     VOID = "void"
-    """The agent itself had a fault at that time, or the shard refused only its rate or its access token. So nothing can be
-    concluded."""
+    """The agent itself had a fault at that time, or the shard refused only its rate or its access token. So
+    nothing can be concluded.
+    """
 
 
 FAILED = frozenset({Verdict.LATE, Verdict.UNDELIVERED, Verdict.UNREPLAYED, Verdict.LOST})
@@ -145,22 +151,24 @@ GRAVITY = (
 )
 """All kinds of failure, gravest first: lost messages, then wrong ones, then failures that the sender notices.
 
-The verdicts of a single heartbeat have an order of their own, `WORST_FIRST` in `canary/outputs/traces/spans.py`.
+The verdicts of a single heartbeat have an order of their own, `WORST_FIRST` in
+`canary/outputs/traces/spans.py`.
 """
 
 
 class Trial(Struct, frozen=True, gc=False):
     """The result of one test of the chat service: for example, whether it accepted a message, or found a stored one.
 
-    `failed` is the kind of failure, or None if the test succeeded. Whether a message arrived at a receiver is reported
-    by `Outcome` instead.
+    `failed` is the kind of failure, or None if the test succeeded. Whether a message arrived at a receiver is
+    reported by `Outcome` instead.
     """
 
     aspect: Aspect
     failed: Kind | None
-    """A faulty arrival, such as a late one, is a failed trial too. A lookup that does not find a heartbeat that arrived is `stale`.
-    If the heartbeat is never found, a second trial follows, which is `lost` or `unreplayed`. A heartbeat that did not arrive is
-    `stale` only if a later lookup finds it."""
+    """A faulty arrival, such as a late one, is a failed trial too. A lookup that does not find a heartbeat
+    that arrived is `stale`. If the heartbeat is never found, a second trial follows, which is `lost` or
+    `unreplayed`. A heartbeat that did not arrive is `stale` only if a later lookup finds it.
+    """
     route: Route
     due_at: float
     at: float
@@ -169,7 +177,10 @@ class Trial(Struct, frozen=True, gc=False):
     reason: str = ""
     """The error text of the shard, if it gave one."""
     violation: bool = False
-    """True if a session failed because the shard broke its own protocol. A restart or a network problem cannot explain that."""
+    """True if a session failed because the shard broke its own protocol.
+
+    A restart or a network problem cannot explain that.
+    """
     latency_s: float | None = None
     """For a send that was accepted: the seconds until the answer."""
     code: ErrorCode | None = None
@@ -196,12 +207,18 @@ class Outcome(Struct, frozen=True, gc=False):
     heartbeat: HeartbeatId
     route: Route
     live: Live
-    """The new state. The order is EXPECTED, perhaps OVERDUE, then exactly one of ARRIVED, MISSED and EXCUSED."""
+    """The new state.
+
+    The order is EXPECTED, perhaps OVERDUE, then exactly one of ARRIVED, MISSED and EXCUSED.
+    """
     due_at: float
     """Events with the state EXPECTED come in the order of this time."""
     at: float
     latency_s: float | None
-    """Seconds from the send time, or from the due time if that was later, to the arrival. None unless ARRIVED."""
+    """Seconds from the send time, or from the due time if that was later, to the arrival.
+
+    None unless ARRIVED.
+    """
     labels: Labels
     excuse: Verdict | None = None
     """Why it is EXCUSED, as far as that is known now."""
@@ -245,7 +262,10 @@ class SentElsewhere(Struct, frozen=True, gc=False):
     sent_at: float
     """The latest time at which it can have been sent, given the error of the clocks."""
     error_s: float | None = 0.0
-    """The largest error of the due time. None: unknown, so only the differences between latencies are known."""
+    """The largest error of the due time.
+
+    None: unknown, so only the differences between latencies are known.
+    """
 
 
 class SearchDue(Struct, frozen=True, gc=False):
@@ -272,7 +292,8 @@ class RenewalDue(Struct, frozen=True, gc=False):
 class Settled(Struct, frozen=True, gc=False):
     """The event that canary has decided whether a heartbeat reached one receiver.
 
-    `verdict` is the result, such as `delivered` or `lost`. If it changes later, another `Settled` event follows.
+    `verdict` is the result, such as `delivered` or `lost`. If it changes later, another `Settled` event
+    follows.
     """
 
     heartbeat: HeartbeatId
@@ -286,7 +307,10 @@ class Settled(Struct, frozen=True, gc=False):
     stored: bool | None
     replayed: bool | None
     flags: frozenset[Flag]
-    """The faults of a heartbeat that arrived, such as a duplicate. They are reported in addition to the verdict."""
+    """The faults of a heartbeat that arrived, such as a duplicate.
+
+    They are reported in addition to the verdict.
+    """
     labels: Labels
     upgrades: Verdict | None = None
     """The earlier verdict, if a later event has changed it. None for the first verdict."""
@@ -319,9 +343,15 @@ class Closed(Struct, frozen=True, gc=False):
     remote: bool = False
     """True if another agent sent it. This record then has only the receivers of this agent."""
     latency_error_s: float | None = 0.0
-    """The largest error of the latencies, because sender and receiver may have different clocks. None: unknown."""
+    """The largest error of the latencies, because sender and receiver may have different clocks.
+
+    None: unknown.
+    """
     failed_elsewhere: bool | UnsetType = UNSET
-    """True if another agent has reported that the heartbeat failed there. Only the journal contains this field."""
+    """True if another agent has reported that the heartbeat failed there.
+
+    Only the journal contains this field.
+    """
     user: str | UnsetType = UNSET
     """The visiting account that sent it in the test client's place. Only a heartbeat that had a fault or a
     lookup may have this field."""
@@ -340,8 +370,8 @@ class Closed(Struct, frozen=True, gc=False):
 class FailedElsewhere(Struct, frozen=True, gc=False):
     """The event that another agent has reported a failed heartbeat.
 
-    This agent then exports its own part of the heartbeat's trace. The other agent always exports a failed heartbeat, but this
-    one exports only a share of those that succeeded here.
+    This agent then exports its own part of the heartbeat's trace. The other agent always exports a failed
+    heartbeat, but this one exports only a share of those that succeeded here.
     """
 
     heartbeat: HeartbeatId

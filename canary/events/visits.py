@@ -28,7 +28,10 @@ class SentAs(Struct, frozen=True, gc=False):
 
 
 class Visited(Struct, frozen=True, gc=False):
-    """The result of a visit. If both abilities are None, it proves nothing. An account that cannot connect has neither."""
+    """The result of a visit.
+
+    If both abilities are None, it proves nothing. An account that cannot connect has neither.
+    """
 
     canary: CanaryName
     user: CanaryName

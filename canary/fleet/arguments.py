@@ -27,7 +27,10 @@ from canary.plan import Plan
 
 @dataclass(slots=True)
 class Fleet:
-    """The arguments of `run_fleet`. `drivers` has one driver for each shard of the plan, by the shard's name."""
+    """The arguments of `run_fleet`.
+
+    `drivers` has one driver for each shard of the plan, by the shard's name.
+    """
 
     plan: Plan
     drivers: Mapping[str, Driver]
@@ -41,9 +44,15 @@ class Fleet:
     network: Network
     """The network that the drivers use. It provides the wall clock and the connections to control targets."""
     resumed: Sequence[Heartbeat] = ()
-    """Heartbeats that an earlier run sent and did not settle. Their due times are on the clock of this run."""
+    """Heartbeats that an earlier run sent and did not settle.
+
+    Their due times are on the clock of this run.
+    """
     failed: Sequence[HeartbeatId] = ()
-    """Heartbeats that failed shortly before the start. This run reports them to other agents, which export them too."""
+    """Heartbeats that failed shortly before the start.
+
+    This run reports them to other agents, which export them too.
+    """
     beats: int | None = None
     """The number of heartbeats that each sender sends. None: send until `stop` is set."""
     stop: trio.Event = field(default_factory=trio.Event)
@@ -53,12 +62,17 @@ class Fleet:
     say: Callable[[str], None] = print_to_stderr
     """Called with one line of text when a task of the fleet failed because of a bug."""
     sources: Sequence[Callable[..., Awaitable[None]]] = ()
-    """Async functions that report facts from elsewhere, such as the begin of maintenance. Each gets the function that takes a fact, and
-    the argument `task_status` of `trio.Nursery.start`. The facts that it reports before it calls `task_status.started()` are judged first."""
+    """Async functions that report facts from elsewhere, such as the begin of maintenance. Each gets the
+    function that takes a fact, and the argument `task_status` of `trio.Nursery.start`. The facts that it
+    reports before it calls `task_status.started()` are judged first.
+    """
     clock_corrected: Callable[[float], None] | None = None
     """Called each second after the wall clock has been corrected, with the error of `wall_offset_s`."""
     essential_outputs: Sequence[Output] = ()
-    """Further outputs, which compute the result of the run. A bug in one of them ends it, so that the result cannot be wrong."""
+    """Further outputs, which compute the result of the run.
+
+    A bug in one of them ends it, so that the result cannot be wrong.
+    """
     memory: FleetMemory = field(default_factory=FleetMemory)
     """What the run before has stored. This run updates it."""
     rollout: Rollout | None = None

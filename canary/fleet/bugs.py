@@ -1,8 +1,9 @@
 """Reports unexpected exceptions, so that a bug in one task does not end the monitoring of all shards.
 
-A driver reports every failure of a chat as a DriverError. Any other exception is a bug in canary, in the driver or in a library,
-even if an unusual answer of the chat triggered it. The task that calls the driver catches it, passes it to `BugReporter`, and
-continues as if the call had failed. The facts about that failure are marked as a `bug`, so that no shard is blamed for it.
+A driver reports every failure of a chat as a DriverError. Any other exception is a bug in canary, in the
+driver or in a library, even if an unusual answer of the chat triggered it. The task that calls the driver
+catches it, passes it to `BugReporter`, and continues as if the call had failed. The facts about that failure
+are marked as a `bug`, so that no shard is blamed for it.
 """
 
 import sys
@@ -16,9 +17,11 @@ from canary.errors import bug_text, innermost_errors
 from canary.supervision import REPEAT_AFTER_S, current_supervisor
 
 NO_THREAD = "can't start new thread"
-"""The text of the RuntimeError that `threading.Thread.start` raises at the operating system's limit of threads or processes.
+"""The text of the RuntimeError that `threading.Thread.start` raises at the operating system's limit of
+threads or processes.
 
-Each lookup of a host name runs in a thread."""
+Each lookup of a host name runs in a thread.
+"""
 
 PART = "calls of drivers"
 """The part under which the supervisor counts these bugs."""
@@ -42,9 +45,9 @@ class BugReporter:
     def driver_error(self, error: Exception, task: str) -> DriverError:
         """Convert an exception of a driver to a DriverError, and report it if it is a bug.
 
-        A DriverError, also one in an exception group, is returned as it is. If this machine has no thread left, the result
-        is an OwnFault. Any other exception is a bug and becomes a DriverBug. `task` names what failed, for example `the
-        session of canary us-east-1`.
+        A DriverError, also one in an exception group, is returned as it is. If this machine has no thread
+        left, the result is an OwnFault. Any other exception is a bug and becomes a DriverBug. `task` names
+        what failed, for example `the session of canary us-east-1`.
         """
         causes = innermost_errors(error)
         unexpected = [cause for cause in causes if not isinstance(cause, DriverError)]

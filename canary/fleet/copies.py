@@ -1,7 +1,7 @@
 """Finds out which copies of a heartbeat a canary must report while it has two sessions.
 
-Each of two sessions gets a copy, and only the first is reported. A second copy on one session is a fault of the shard and is
-reported too.
+Each of two sessions gets a copy, and only the first is reported. A second copy on one session is a fault of
+the shard and is reported too.
 """
 
 from canary.events import HeartbeatId
@@ -38,10 +38,11 @@ class CopyFilter:
         return heartbeat in self._newer or heartbeat in self._older
 
     def must_report(self, heartbeat: HeartbeatId, connection: tuple[str], now: float) -> bool:
-        """Record that a heartbeat arrived. Return False if this is the copy of another session, which was reported.
+        """Record that a heartbeat arrived.
 
-        `connection` has the id of the connection over which it arrived. It is a tuple, so that all entries of
-        one session can store that same object. `now` is the monotonic time.
+        Return False if this is the copy of another session, which was reported. `connection` has the id of
+        the connection over which it arrived. It is a tuple, so that all entries of one session can store that
+        same object. `now` is the monotonic time.
         """
         if now >= self._swap_at or len(self._newer) >= COPIES_MAX:
             self._older = self._newer

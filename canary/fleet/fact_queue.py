@@ -11,7 +11,10 @@ from canary.events import Attempted, Discovered, Fact, ProbeFact, Received, Resu
 from canary.judge.watch import FREQUENT_FACTS
 
 FACTS_MAX = 10_000
-"""The most facts that wait for the judge, half a second of its work. When there are more, the canaries wait."""
+"""The most facts that wait for the judge, half a second of its work.
+
+When there are more, the canaries wait.
+"""
 
 RECEIPTS_MAX = FACTS_MAX // 2
 """A receipt is discarded if this many facts wait. The rest of the queue is kept for rarer facts, such as
@@ -56,7 +59,10 @@ class FactQueue:
             self.discarded_at = trio.current_time()
 
     def put_probe(self, fact: ProbeFact | Visited | Attempted) -> None:
-        """Add a fact about a probe, one of its users or an attempt, without waiting. Their sources limit their number."""
+        """Add a fact about a probe, one of its users or an attempt, without waiting.
+
+        Their sources limit their number.
+        """
         self._facts.append(fact)
 
     def has_unsettled(self) -> bool:

@@ -14,11 +14,16 @@ from canary.events import OVERLOADED, Attached, CanaryName, Fact, Received, Stal
 from canary.fleet.fact_queue import FactQueue
 
 BEHIND_S = 1.0
-"""The agent cannot keep up if a receipt is judged this long after its arrival, or if its sockets have unread data for this long. It is
-well below the pause allowance, so the agent's own delay is reported before a heartbeat is overdue."""
+"""The agent cannot keep up if a receipt is judged this long after its arrival, or if its sockets have unread
+data for this long. It is well below the pause allowance, so the agent's own delay is reported before a
+heartbeat is overdue.
+"""
 
 OVERLOAD_EVERY_S = 1.0
-"""While the agent cannot keep up, this is reported at this interval. Each report excuses the heartbeats that are under way."""
+"""While the agent cannot keep up, this is reported at this interval.
+
+Each report excuses the heartbeats that are under way.
+"""
 
 
 class OverloadCheck:
@@ -31,7 +36,9 @@ class OverloadCheck:
         self._stalled_at = 0.0
         """When a delay of this agent was last reported. It explains why older receipts were judged late."""
         self._behind_since: float | None = None
-        """The arrival of the oldest receipt that was judged too late, since the last report of an overload."""
+        """The arrival of the oldest receipt that was judged too late, since the last report of an
+        overload.
+        """
         self._reported_at = 0.0
 
     @property

@@ -7,7 +7,9 @@ import trio
 from canary.events import CanaryName, Oracle
 
 PAUSE_FIRST_S, PAUSE_MAX_S = 2.0, 60.0
-"""The pause after the second failed read in a row, and the limit up to which it may double with each further one."""
+"""The pause after the second failed read in a row, and the limit up to which it may double with each further
+one.
+"""
 
 
 class _Pause(NamedTuple):

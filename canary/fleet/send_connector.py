@@ -10,8 +10,10 @@ from canary.events import Canary
 from canary.fleet.bugs import BugReporter
 
 AHEAD_S = 1.5
-"""If heartbeats are further apart than this, the connection for each is opened this long before it is due. That is enough for a TLS
-handshake across the world, and less than the time for which `canary.drivers.network` keeps an idle connection."""
+"""If heartbeats are further apart than this, the connection for each is opened this long before it is due.
+That is enough for a TLS handshake across the world, and less than the time for which `canary.drivers.network`
+keeps an idle connection.
+"""
 
 
 class SendConnector:

@@ -9,12 +9,15 @@ from canary.drivers.codes import code_of, is_rate_limit
 from canary.drivers.logins import LongWait
 
 HOLD_MAX_S = 60.0
-"""The longest time for which a canary sends nothing because the chat asked it to wait. A chat that refuses a user for longer
-has a fault, or a setting that an operator must change."""
+"""The longest time for which a canary sends nothing because the chat asked it to wait. A chat that refuses a
+user for longer has a fault, or a setting that an operator must change.
+"""
 
 PROVEN_SENDS = 60
-"""A chat that has accepted this many heartbeats of a canary permits its rate, so a lasting rate limit after that is a failure of the chat.
-One that comes earlier is a setting: a stock Synapse refuses the thirteenth at 1 Hz."""
+"""A chat that has accepted this many heartbeats of a canary permits its rate, so a lasting rate limit after
+that is a failure of the chat. One that comes earlier is a setting: a stock Synapse refuses the thirteenth at
+1 Hz.
+"""
 
 
 class SendLimit:

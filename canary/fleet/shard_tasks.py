@@ -21,7 +21,10 @@ from canary.plan import Plan
 from canary.supervision import keep_running
 
 AUDITS_MAX = 1_000
-"""The most lookup requests that wait for one shard. Further ones are dropped, since the ledger repeats them."""
+"""The most lookup requests that wait for one shard.
+
+Further ones are dropped, since the ledger repeats them.
+"""
 
 
 def start_shard(

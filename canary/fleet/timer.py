@@ -1,7 +1,7 @@
 """A timer for the two tasks that wake most often: the one that sends heartbeats and the one that judges them.
 
-trio rounds each wait up to a whole millisecond, which would be part of every reported latency, and it ends each wait with an
-exception. A timer of Linux (timerfd_create(2)) is precise, and takes half of the CPU time.
+trio rounds each wait up to a whole millisecond, which would be part of every reported latency, and it ends
+each wait with an exception. A timer of Linux (timerfd_create(2)) is precise, and takes half of the CPU time.
 """
 
 import ctypes
@@ -54,7 +54,9 @@ class _KernelTimer(Timer):
         self._descriptor = descriptor
         self._longest_s = longest_s
         self._time = (ctypes.c_long * 4)()
-        """`struct itimerspec`: seconds and nanoseconds of an interval, which stays 0, and of the time that is left."""
+        """`struct itimerspec`: seconds and nanoseconds of an interval, which stays 0, and of the time that is
+        left.
+        """
 
     async def _wait(self) -> None:
         while True:
@@ -71,9 +73,10 @@ class _KernelTimer(Timer):
 
 @contextmanager
 def open_timer(longest_s: float = LONGEST_S) -> Iterator[Timer]:
-    """Yield a `Timer` for the length of a `with` block. The kernel's timer is set to `longest_s` seconds at most.
+    """Yield a `Timer` for the length of a `with` block.
 
-    It uses trio's timers if the clock is simulated, if the system is not Linux, or if no file descriptor is left.
+    The kernel's timer is set to `longest_s` seconds at most. It uses trio's timers if the clock is simulated,
+    if the system is not Linux, or if no file descriptor is left.
     """
     descriptor = -1
     is_real = type(trio.lowlevel.current_clock()).__name__ == "SystemClock"  # trio does not export this class

@@ -5,7 +5,8 @@ table.py    `FUNCTIONS`: one record for each
 
 `canary/fleet/probes/steps/` has the steps of each function, and a driver lists in `Capabilities.functions`
 those that its chat has.
-Other code reads the fields of a record, and never compares its name. This package imports nothing else of canary.
+Other code reads the fields of a record, and never compares its name. This package imports nothing else of
+canary.
 """
 
 from canary.functions.record import (

@@ -9,7 +9,10 @@ class Role(Enum):
 
     PROBER = "probe"
     PEER = "peer"
-    """Sees what the probers do. It also acts, so that the two share the load within the rate limits of a user."""
+    """Sees what the probers do.
+
+    It also acts, so that the two share the load within the rate limits of a user.
+    """
     STARTER = "start"
     """Opens a session and closes it at once."""
     VISITOR = "visit"
@@ -41,7 +44,10 @@ class SharedStep(Enum):
     TARGET = "target"
     """The prober sends a message to which the probes refer."""
     MEMBERSHIP = "membership"
-    """The prober adds a guest to its own channel, and the guest joins. The guest is removed before the round ends."""
+    """The prober adds a guest to its own channel, and the guest joins.
+
+    The guest is removed before the round ends.
+    """
 
 
 class Trait(Flag):
@@ -53,13 +59,25 @@ class Trait(Flag):
     NEEDS_STORE = auto()
     """It reads stored messages, so it fails while the shard is `unreadable`."""
     TESTS_CONNECTING = auto()
-    """It tests what a canary's renewal tests. After a failed probe the canaries renew their sessions, so that one fault pages once."""
+    """It tests what a canary's renewal tests.
+
+    After a failed probe the canaries renew their sessions, so that one fault pages once.
+    """
     OCCUPIES_RECEIVER = auto()
-    """A probe needs its receiver for most of a period. The probers of a team begin together, so that each finds its receiver free."""
+    """A probe needs its receiver for most of a period.
+
+    The probers of a team begin together, so that each finds its receiver free.
+    """
     HAS_SHORT_FORM = auto()
-    """Its extra probes leave out the long wait of a regular one. They count only if they show the failure too."""
+    """Its extra probes leave out the long wait of a regular one.
+
+    They count only if they show the failure too.
+    """
     EXPECTS_NO_DELIVERY = auto()
-    """The receivers must get nothing. The actor's own session proves that the message was delivered to members."""
+    """The receivers must get nothing.
+
+    The actor's own session proves that the message was delivered to members.
+    """
     DELETES_TARGET = auto()
     """A probe deletes the message of `SharedStep.TARGET`, which saves the clean-up a call."""
     TESTS_SHARED_STEP = auto()
@@ -67,7 +85,10 @@ class Trait(Flag):
     READS = auto()
     """Its result is the answer to a call, and not an event. So a late result is a slow answer."""
     EXCLUSIVE = auto()
-    """A probe changes a state of its users, such as typing. So the next probe of the same prober must wait for its end."""
+    """A probe changes a state of its users, such as typing.
+
+    So the next probe of the same prober must wait for its end.
+    """
     DIRECT = auto()
     """Each of its routes is a direct chat of two users."""
     LOGS_IN = auto()
@@ -103,7 +124,10 @@ class Cost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FunctionWording:
-    """The words of a briefing about a function. `[do|did]` gives a verb for an incident that lasts and for one that is over."""
+    """The words of a briefing about a function.
+
+    `[do|did]` gives a verb for an incident that lasts and for one that is over.
+    """
 
     noun: str
     """What users do or get, in the plural."""
@@ -117,7 +141,10 @@ class FunctionWording:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Function:
-    """A function of a chat, and how it is probed. The configuration can change `period_s`, `deadline_s` and `pages`."""
+    """A function of a chat, and how it is probed.
+
+    The configuration can change `period_s`, `deadline_s` and `pages`.
+    """
 
     name: str
     """As in the configuration, in labels and in JSON."""

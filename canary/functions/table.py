@@ -12,7 +12,9 @@ from canary.functions.record import (
 )
 
 EVERY_NODE_S, ONE_NODE_S, SLOW_S = 50.0, 40.0, 140.0
-"""The default periods: of a probe that reaches every node, of one that addresses one node, and of one that costs many calls."""
+"""The default periods: of a probe that reaches every node, of one that addresses one node, and of one that
+costs many calls.
+"""
 
 DEADLINE_S = 15.0
 """The default deadline."""

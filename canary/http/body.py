@@ -15,8 +15,9 @@ PACKINGS = (*ZLIB_PACKINGS, "br", "zstd", "compress")
 async def read_body(response: httpx.Response, bytes_max: int) -> bytes:
     """Read the body of a streamed HTTP answer, and unpack it if it is packed.
 
-    If the body is larger than `bytes_max` bytes, only a part of it is returned, which is also larger. The request should
-    ask for `Accept-Encoding: identity`. Raises httpx.RemoteProtocolError if the body cannot be unpacked.
+    If the body is larger than `bytes_max` bytes, only a part of it is returned, which is also larger. The
+    request should ask for `Accept-Encoding: identity`. Raises httpx.RemoteProtocolError if the body cannot be
+    unpacked.
     """
     body = await _raw_body(response, bytes_max)
     packing = response.headers.get("Content-Encoding", "").lower()
@@ -46,8 +47,8 @@ def _zlib_format(packing: str, body: bytes) -> int:
 def text_fields(body: bytes, name: str, count_max: int) -> list[str]:
     """Return the values of the first `count_max` JSON fields called `name`, at any depth, without parsing the body.
 
-    This is for a body whose sender is not verified: parsing can take thirty times its size in memory. Only texts of up to 255 bytes
-    without escapes are found.
+    This is for a body whose sender is not verified: parsing can take thirty times its size in memory. Only
+    texts of up to 255 bytes without escapes are found.
     """
     field = re.compile(rb'"%b"\s*:\s*"([^"\\]{1,255})"' % re.escape(name.encode()))
     return [match[1].decode(errors="replace") for match in islice(field.finditer(body), count_max)]

@@ -19,20 +19,28 @@ from canary.supervision import isolated, keep_running, supervising
 CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX = 32, 8
 """The most open connections, in total and from one address.
 
-That is enough for several Prometheus servers and probes, and few beside the 1024 file descriptors that a process usually has."""
+That is enough for several Prometheus servers and probes, and few beside the 1024 file descriptors that a
+process usually has.
+"""
 
 REQUEST_S = 5.0
 """A new connection is closed if its first request is not complete after this time."""
 
 IDLE_S = 90.0
-"""A connection is closed if the next request is not complete after this time. Prometheus usually scrapes once a minute or more
-often, and then keeps its connection."""
+"""A connection is closed if the next request is not complete after this time. Prometheus usually scrapes once
+a minute or more often, and then keeps its connection.
+"""
 
 RESPONSE_S = 10.0
-"""A connection is closed if the client does not read a response within this time, which is Prometheus's own default timeout."""
+"""A connection is closed if the client does not read a response within this time, which is Prometheus's own
+default timeout.
+"""
 
 REQUEST_HEAD_BYTES_MAX, REQUEST_BODY_BYTES_MAX = 8 * 1024, 128 * 1024
-"""A longer head is rejected. A short body is read even if it is not needed, so that the client gets the response."""
+"""A longer head is rejected.
+
+A short body is read even if it is not needed, so that the client gets the response.
+"""
 
 BACKLOG = 16
 """The most connections that the kernel keeps until the agent accepts them."""
@@ -50,8 +58,8 @@ class HttpResponse(NamedTuple):
 class HttpStream(NamedTuple):
     """An HTTP response whose body has no end, such as a stream of events.
 
-    The server calls the async function `next_part` for each part of the body and sends the result immediately, until
-    the client closes the connection.
+    The server calls the async function `next_part` for each part of the body and sends the result
+    immediately, until the client closes the connection.
     """
 
     content_type: str
@@ -80,14 +88,20 @@ class ServerLimits(NamedTuple):
     kept_bytes: int = 0
     """Of a request's body, to be passed on."""
     read_bytes: int = REQUEST_BODY_BYTES_MAX
-    """Of a request's body, to be read. A longer request is answered before its end, and its connection is closed."""
+    """Of a request's body, to be read.
+
+    A longer request is answered before its end, and its connection is closed.
+    """
 
 
 PageStream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 
 
 def listening_socket(host: str, port: int) -> socket.socket:
-    """Return a socket that listens at an address. An empty host stands for all, IPv4 and IPv6. Raises OSError."""
+    """Return a socket that listens at an address.
+
+    An empty host stands for all, IPv4 and IPv6. Raises OSError.
+    """
     if host:
         # A name may have several addresses. An IPv4 address is preferred.
         entries = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -111,8 +125,8 @@ def bind_failure(error: OSError) -> str:
 class HttpServer:
     """Serves HTTP on a limited number of connections.
 
-    At the limit, a new connection replaces the one that has been idle longest. So idle connections can neither use up the
-    agent's file descriptors nor keep other clients out.
+    At the limit, a new connection replaces the one that has been idle longest. So idle connections can
+    neither use up the agent's file descriptors nor keep other clients out.
     """
 
     answer: Callable[[ReceivedRequest], Awaitable[HttpResponse | HttpStream]]
@@ -126,7 +140,9 @@ class HttpServer:
     part: str = "HTTP server"
     """The name under which its bugs are reported and counted."""
     interrupted_at: float = field(default=-inf, init=False)
-    """When a bug last left a request without an answer, or the server last began or ceased to accept connections. Monotonic seconds."""
+    """When a bug last left a request without an answer, or the server last began or ceased to accept
+    connections. Monotonic seconds.
+    """
     streams: int = field(default=0, init=False)
     """The number of open streams. They do not count as connections."""
     _open: dict[trio.CancelScope, str] = field(default_factory=dict)
@@ -137,7 +153,8 @@ class HttpServer:
     async def run(self, listener: socket.socket) -> None:
         """Serve the connections of a listening socket until cancelled, and close it.
 
-        A bug ends only the connection in which it happens. After one outside a connection, the server starts again at the same address.
+        A bug ends only the connection in which it happens. After one outside a connection, the server starts
+        again at the same address.
         """
         listener.setblocking(False)
         with listener, supervising(self.say, Random()):
@@ -185,8 +202,9 @@ class HttpServer:
     def _make_room(self, address: str) -> bool:
         """Return whether a new connection from `address` may be served.
 
-        There is one limit for all connections, and one for those from the same address. If one is reached, the connection that has
-        waited longest for a request is closed. The result is False if none can be closed, because all are being answered.
+        There is one limit for all connections, and one for those from the same address. If one is reached,
+        the connection that has waited longest for a request is closed. The result is False if none can be
+        closed, because all are being answered.
         """
         from_address = list(self._open.values()).count(address)
         if from_address >= self.limits.connections_per_address:
@@ -255,7 +273,10 @@ class HttpServer:
 
 
 def _origin_form(target: str) -> str:
-    """Return the path and query of a request target. A server must accept an absolute URL too (RFC 9112, section 3.2.2)."""
+    """Return the path and query of a request target.
+
+    A server must accept an absolute URL too (RFC 9112, section 3.2.2).
+    """
     absolute = re.match(r"https?://[^/?]*/?", target, re.IGNORECASE)
     return "/" + target[absolute.end() :] if absolute else target
 

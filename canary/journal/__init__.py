@@ -1,7 +1,7 @@
 """The journal: an SQLite file in which an agent keeps heartbeats, incidents and other events that must survive a crash.
 
-Each agent writes one file, through `open_journal` and `write_journal`. Traces, alerts, reports and commands read it
-through `follow`, from other tasks or processes, each at its own pace and with its own cursor.
+Each agent writes one file, through `open_journal` and `write_journal`. Traces, alerts, reports and commands
+read it through `follow`, from other tasks or processes, each at its own pace and with its own cursor.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -33,7 +33,8 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    # Programs that only read a journal need neither trio nor the judge. Each takes longer to import than everything else here.
+    # Programs that only read a journal need neither trio nor the judge. Each takes longer to import than
+    # everything else here.
     if name in ("Journal", "open_journal"):
         from canary.journal import writer
 

@@ -54,7 +54,10 @@ def read_open_incidents(journal: Follower, now_wall: float) -> list[NamedInciden
 
 
 def store_acknowledgement(journal: Follower, acknowledgement: Acknowledgement) -> None:
-    """Store an acknowledgement for the running agent. Raises JournalUnwritable if the disk refuses the write."""
+    """Store an acknowledgement for the running agent.
+
+    Raises JournalUnwritable if the disk refuses the write.
+    """
     try:
         journal.write_notes({NOTE + acknowledgement.id: acknowledgement})
     except JournalUnwritable:

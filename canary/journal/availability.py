@@ -1,7 +1,7 @@
 """Counts the availability from the rows of a journal, with the same meter as a running agent.
 
-Heartbeats, skipped sends and sessions are rows of the journal. What was due is in a note for each run of the agent. For runs
-without a note, such as those of older versions, the plan is inferred from the heartbeats.
+Heartbeats, skipped sends and sessions are rows of the journal. What was due is in a note for each run of the
+agent. For runs without a note, such as those of older versions, the plan is inferred from the heartbeats.
 """
 
 from bisect import bisect_left, bisect_right
@@ -59,13 +59,17 @@ COUNTED_TRANSITIONS = (Attached, Detached, Skipped, Stalled, IncidentChanged)
 
 
 def record_plan(journal: Follower, plan: DeliveryPlan, begin_wall: float) -> None:
-    """Store the plan of a run that begins at this Unix time. If the disk refuses, readers use the plan of the run before."""
+    """Store the plan of a run that begins at this Unix time.
+
+    If the disk refuses, readers use the plan of the run before.
+    """
     with suppress(JournalError, JournalUnwritable):
         runs = _stored_runs(journal)
         # Not the earliest ones go first, since runs with a clock that was ahead would then stay for ever.
         runs.sort(key=lambda run: abs(run.begin_wall - begin_wall))
         obsolete = runs[PLANS_MAX - 1 :]
-        # After the clock was set back, the plan of an earlier run would take effect in the middle of this one.
+        # After the clock was set back, the plan of an earlier run would take effect in the middle of this
+        # one.
         obsolete += [run for run in runs if begin_wall < run.begin_wall <= begin_wall + PAUSE_MAX_S]
         notes: dict[str, DeliveryPlan | None] = {PLAN_NOTE + run.name: None for run in obsolete}
         notes[f"{PLAN_NOTE}{begin_wall:.3f}"] = plan
@@ -128,7 +132,10 @@ class StoredRuns:
         return max(period_begin_at(period_at(wall, period_s), period_s), self._begin_walls[index])
 
     def pace(self, shard: str, wall: float) -> float:
-        """Return the `SumKey.pace` of a shard: about its deliveries in a second. 0 if the plan is not known."""
+        """Return the `SumKey.pace` of a shard: about its deliveries in a second.
+
+        0 if the plan is not known.
+        """
         index = bisect_right(self._begin_walls, wall) - 1
         if index < 0:
             return 0.0
@@ -145,8 +152,9 @@ class StoredRuns:
 class Replay:
     """Passes the events of one journal to a meter for each run of the agent. All times are Unix times.
 
-    A running agent advances its meter by its clock. Here the dates of the events take the place of that clock. A count is *final*
-    when no later event can change it. The methods that return an iterator do their work only while it is read.
+    A running agent advances its meter by its clock. Here the dates of the events take the place of that
+    clock. A count is *final* when no later event can change it. The methods that return an iterator do their
+    work only while it is read.
 
     Deliveries from other agents are due from `begin_wall` on.
     """
@@ -213,7 +221,8 @@ class Replay:
         if not self._has_events:
             return
         if wall > self._last_wall + PAUSE_MAX_S:
-            # No run was at work in this time, which can be years after a wrong clock. Its steps would take hours.
+            # No run was at work in this time, which can be years after a wrong clock. Its steps would take
+            # hours.
             yield from self.finish()
             self._start(self._plan)
             return
@@ -230,14 +239,16 @@ class Replay:
         if index == len(self._end_walls):
             return self._last_wall
         end_wall = self._end_walls[index]
-        # Without a recorded end before the next run, that may have followed a run of an older version after any time.
+        # Without a recorded end before the next run, that may have followed a run of an older version after
+        # any time.
         return end_wall if end_wall <= self.runs.next_begin_wall(self._last_wall) else self._last_wall
 
     def finish(self, end_wall: float | None = None) -> Iterator[Counted]:
         """Yield all counts that are left, as if the run had ended with its last event, or at the Unix time `end_wall`."""
         if not self._has_events:
             return
-        # Only the senders of other agents make deliveries due without an event. A short time is that in which the agent stops.
+        # Only the senders of other agents make deliveries due without an event. A short time is that in which
+        # the agent stops.
         quiet_s = (end_wall or self._last_wall) - self._last_wall
         if end_wall and self._plan.remote_senders and self._plan.deadline_s < quiet_s < PAUSE_MAX_S:
             yield from self.advance(end_wall)
@@ -250,7 +261,7 @@ class Replay:
         return self._meter.provisional(wall)
 
 
-# --- the plan of a run without a note --------------------------------------------------------------------------------
+# --- the plan of a run without a note -----------------------------------------------------------------------
 
 
 class _StoredReceiver(Struct, frozen=True, gc=False):
@@ -272,7 +283,10 @@ class _StoredDelivery(Struct, frozen=True, gc=False):
 
 
 class _Sampled(Struct, gc=False):
-    """The fields of `Closed` from which a plan is inferred. They are decoded much faster than the whole record."""
+    """The fields of `Closed` from which a plan is inferred.
+
+    They are decoded much faster than the whole record.
+    """
 
     heartbeat: Heartbeat
     settled: tuple[_StoredDelivery, ...]
@@ -293,7 +307,8 @@ def _inferred_plan(journal: Follower, wall: float) -> DeliveryPlan:
         Member(delivery.route.receiver, delivery.labels.shard, delivery.labels.receiver.region)
         for delivery in deliveries
     ]
-    # Senders of other agents are not named: their silence cannot be distinguished from a time in which this agent did not run.
+    # Senders of other agents are not named: their silence cannot be distinguished from a time in which this
+    # agent did not run.
     timing = Heartbeats()
     return DeliveryPlan(
         # The longest interval is the period, because extra heartbeats make the others shorter.

@@ -1,12 +1,12 @@
 """Compact rows: the results of heartbeats that arrived everywhere in time.
 
-Nearly all heartbeats of a sender differ only in a few values: the sequence number, the shape, and the times and the age of the session
-at each receiver. So such a row has two parts. The *form* is the record as compressed JSON, with gaps in place of these values. The
-writer makes it again only if a node or a build changes. The second part are the values. This takes a tenth of the time of encoding the
-whole record.
+Nearly all heartbeats of a sender differ only in a few values: the sequence number, the shape, and the times
+and the age of the session at each receiver. So such a row has two parts. The *form* is the record as
+compressed JSON, with gaps in place of these values. The writer makes it again only if a node or a build
+changes. The second part are the values. This takes a tenth of the time of encoding the whole record.
 
-Each row contains its form, although many rows have the same one. So a row can be read when all others are deleted or damaged, and it
-is still smaller than the whole record would be.
+Each row contains its form, although many rows have the same one. So a row can be read when all others are
+deleted or damaged, and it is still smaller than the whole record would be.
 """
 
 import zlib
@@ -25,10 +25,16 @@ from canary.journal.packing import compress, decompress
 from canary.judge.batches import Completed
 
 GAP, NAME, SHAPE = b"\0", b"\1", b"\2"
-"""Stand in a form for a number, a stamp or an age, for the id of the heartbeat, and for its shape. JSON itself never contains these characters."""
+"""Stand in a form for a number, a stamp or an age, for the id of the heartbeat, and for its shape.
+
+JSON itself never contains these characters.
+"""
 
 STAMPS, AGES = (Stamp.KERNEL, Stamp.COALESCED, Stamp.USER, None), ("new", "old")
-"""A row has the index of each stamp, and of the age of each session, in these tuples. The order is part of the file format."""
+"""A row has the index of each stamp, and of the age of each session, in these tuples.
+
+The order is part of the file format.
+"""
 
 CHECKSUM_BYTES = 4
 
@@ -58,7 +64,10 @@ class CompactRow(Struct, array_like=True, frozen=True, gc=False):
     settled_at: list[float]
     received_at: list[float]
     latency_s: list[float] | None
-    """None: the differences between the times of arrival and the due time. Only rows of format 5 may have others."""
+    """None: the differences between the times of arrival and the due time.
+
+    Only rows of format 5 may have others.
+    """
     stamps: bytes
     shape_and_ages: tuple[Shape, bytes] | None = None
     """None in rows of format 5, whose form contains them."""
@@ -160,7 +169,10 @@ def is_compact(body: bytes) -> bool:
 
 
 def compact_text(body: bytes) -> bytes:
-    """Return the JSON text of a compact row, with all gaps filled. Raises zlib.error if the row is damaged."""
+    """Return the JSON text of a compact row, with all gaps filled.
+
+    Raises zlib.error if the row is damaged.
+    """
     packed, checksum = body[:-CHECKSUM_BYTES], body[-CHECKSUM_BYTES:]
     if zlib.crc32(packed).to_bytes(CHECKSUM_BYTES) != checksum:
         raise zlib.error("wrong checksum")

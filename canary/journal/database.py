@@ -1,7 +1,7 @@
 """Opens the SQLite file of a journal, and turns every error of SQLite into one of the journal's own.
 
-This is the only module of the journal that knows SQLite's exceptions. Everything else reads through `Database.query` and
-writes in `Database.transaction`.
+This is the only module of the journal that knows SQLite's exceptions. Everything else reads through
+`Database.query` and writes in `Database.transaction`.
 """
 
 import os
@@ -20,14 +20,20 @@ from canary.errors import UserError
 from canary.journal.rows import APPLICATION_ID, READABLE, SCHEMA, SCHEMA_VERSION
 
 BUSY_WAIT_S = 5.0
-"""How long to wait for SQLite's lock. Saving a cursor holds it for a millisecond; a longer wait means a stuck process."""
+"""How long to wait for SQLite's lock.
+
+Saving a cursor holds it for a millisecond; a longer wait means a stuck process.
+"""
 
 CHECKPOINT_WAIT_S = 0.1
 """How long a checkpoint waits for other connections. Then it goes on without their locks, because a report
 may read for many seconds."""
 
 CHECK_EVERY_S = 1.0
-"""How often an open journal looks whether another file is at its path. A look is one `stat`, of some microseconds."""
+"""How often an open journal looks whether another file is at its path.
+
+A look is one `stat`, of some microseconds.
+"""
 
 DAMAGE_NOTE = "damaged"
 """Name in `meta` under which a reader that found damage reports it to the agent that writes the file."""
@@ -70,18 +76,23 @@ class JournalTimeout(JournalError):
 
 
 class JournalUnwritable(Exception):
-    """Raised when the disk refuses a write, for example because it is full. The transaction saved nothing and may be retried."""
+    """Raised when the disk refuses a write, for example because it is full.
+
+    The transaction saved nothing and may be retried.
+    """
 
 
 class JournalDamaged(JournalError, JournalUnwritable):
     """Raised when a journal is damaged and can be neither read nor written.
 
-    Try again after some seconds: a running agent moves the damaged file away, and copies all readable rows to a new one.
+    Try again after some seconds: a running agent moves the damaged file away, and copies all readable rows to
+    a new one.
     """
 
     def __init__(self, path: Path, reason: str) -> None:
         super().__init__(
-            f"the journal {path} is damaged ({reason}); `canary run` saves what can be read of it into a new file"
+            f"the journal {path} is damaged ({reason}); `canary run` saves what can be read of it "
+            "into a new file"
         )
         self.reason = reason
 
@@ -102,8 +113,8 @@ class Database:
     ) -> Iterator[Any]:
         """Run an SQL query, and yield `decode(*row)` for each row of the result.
 
-        `values` are the parameters of the query. Rows are read one at a time. Raises JournalError if the database
-        cannot be read.
+        `values` are the parameters of the query. Rows are read one at a time. Raises JournalError if the
+        database cannot be read.
         """
         with errors_of_reading(self.path):
             for row in self.connected().execute(sql, values):
@@ -135,8 +146,8 @@ class Database:
 class FollowedDatabase(Database):
     """A connection for reading a journal. If another file takes its place, the connection reads the new one.
 
-    An agent replaces a damaged journal in this way. Positions and cursors stay valid, because the new file continues the
-    numbering.
+    An agent replaces a damaged journal in this way. Positions and cursors stay valid, because the new file
+    continues the numbering.
     """
 
     def __init__(self, path: Path, must_exist: bool, check_every_s: float = CHECK_EVERY_S) -> None:
@@ -197,12 +208,16 @@ class FollowedDatabase(Database):
 def create_tables(database: sqlite3.Connection) -> None:
     """Create the journal's tables in an empty SQLite database."""
     database.executescript(
-        f"BEGIN; {SCHEMA} PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;"
+        f"BEGIN; {SCHEMA} PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {SCHEMA_VERSION}; "
+        "COMMIT;"
     )
 
 
 def empty_database() -> sqlite3.Connection:
-    """Return a connection to a database in memory without tables. It takes a tenth of the time of `empty_journal`."""
+    """Return a connection to a database in memory without tables.
+
+    It takes a tenth of the time of `empty_journal`.
+    """
     return sqlite3.connect(":memory:", check_same_thread=False)
 
 
@@ -233,7 +248,8 @@ def connect(path: Path, options: str) -> sqlite3.Connection:
     `options` are query parameters of an SQLite URI, such as `mode=rwc`. Raises sqlite3.OperationalError.
     """
     uri = f"{path.absolute().as_uri()}?{options}"
-    # A transaction takes the write lock at its begin. SQLite does not wait for it in a transaction that has read already.
+    # A transaction takes the write lock at its begin. SQLite does not wait for it in a transaction that has
+    # read already.
     return sqlite3.connect(
         uri, uri=True, timeout=BUSY_WAIT_S, isolation_level="IMMEDIATE", check_same_thread=False
     )
@@ -258,10 +274,11 @@ def open_to_read(path: Path) -> sqlite3.Connection:
 
     Raises JournalError if the file cannot be read, or is another program's file.
     """
-    # SQLite keeps the index of the write-ahead log in a file beside the journal. If it cannot create that file, it
-    # builds the index in memory, but only for a connection with an exclusive lock. Such a connection must not lock the
-    # file really, since it cannot be written. Without a write-ahead log, the file is complete by itself. See
-    # https://www.sqlite.org/wal.html, "Read-Only Databases" and "Use of WAL Without Shared-Memory".
+    # SQLite keeps the index of the write-ahead log in a file beside the journal. If it cannot create that
+    # file, it builds the index in memory, but only for a connection with an exclusive lock. Such a connection
+    # must not lock the file really, since it cannot be written. Without a write-ahead log, the file is
+    # complete by itself. See https://www.sqlite.org/wal.html, "Read-Only Databases" and "Use of WAL Without
+    # Shared-Memory".
     check_is_file(path)
     with errors_of_reading(path):
         connection = connect(path, "mode=rw")
@@ -281,7 +298,10 @@ def open_to_read(path: Path) -> sqlite3.Connection:
 
 
 def check_is_file(path: Path) -> None:
-    """Raise JournalError if there is a directory, a pipe or a device at `path`. SQLite could wait for it for ever."""
+    """Raise JournalError if there is a directory, a pipe or a device at `path`.
+
+    SQLite could wait for it for ever.
+    """
     if os.path.exists(path) and not os.path.isfile(path):
         raise JournalError(f"the journal {path} is not a file; give another path with --journal")
 
@@ -298,8 +318,8 @@ def _has_log_index(connection: sqlite3.Connection) -> bool:
 def check_format(database: sqlite3.Connection, path: Path) -> None:
     """Check that the database at `path` is a journal that this version can read.
 
-    Raises JournalMissing if it is empty, JournalDamaged if it is a journal with a damaged header, and JournalError if it is no
-    journal or its format is too new.
+    Raises JournalMissing if it is empty, JournalDamaged if it is a journal with a damaged header, and
+    JournalError if it is no journal or its format is too new.
     """
     try:
         (application,) = database.execute("PRAGMA application_id").fetchone()
@@ -321,14 +341,17 @@ def check_format(database: sqlite3.Connection, path: Path) -> None:
         raise JournalDamaged(path, f"its header names the format {version}")
     if version not in READABLE:
         raise JournalError(
-            f"the journal {path} has format {version}, this version of canary reads formats up to {SCHEMA_VERSION}; "
-            "use the version that wrote it, or give another path with --journal"
+            f"the journal {path} has format {version}, this version of canary reads formats up to "
+            f"{SCHEMA_VERSION}; use the version that wrote it, or give another path with --journal"
         )
 
 
 def _has_tables_of_journal(database: sqlite3.Connection, path: Path) -> bool:
     with errors_of_reading(path), closing(empty_journal()) as journal:
-        tables = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT IN ('sums', 'probes', 'probe_sums', 'attempts')"
+        tables = (
+            "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT IN ('sums', 'probes', "
+            "'probe_sums', 'attempts')"
+        )
         return set(journal.execute(tables)) <= set(database.execute(tables))
 
 
@@ -352,7 +375,8 @@ def errors_of_reading(path: Path) -> Iterator[None]:
 def errors_of_writing(path: Path) -> Iterator[None]:
     """Convert exceptions of SQLite and the operating system in a `with` block that writes the database file `path`.
 
-    They become JournalDamaged if the file is damaged, and otherwise JournalUnwritable, for example if the disk is full.
+    They become JournalDamaged if the file is damaged, and otherwise JournalUnwritable, for example if the
+    disk is full.
     """
     try:
         yield
@@ -380,7 +404,10 @@ def _code(error: Exception) -> int:
 
 
 def decoded(path: Path, decode: Callable[..., Any], row: tuple[Any, ...]) -> Any:
-    """Return `decode(*row)` for a row of the journal at `path`. Raises JournalDamaged if the row cannot be decoded."""
+    """Return `decode(*row)` for a row of the journal at `path`.
+
+    Raises JournalDamaged if the row cannot be decoded.
+    """
     try:
         return decode(*row)
     except DECODING_ERRORS as error:

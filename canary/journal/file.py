@@ -45,10 +45,14 @@ from canary.journal.salvage import (
 from canary.journal.sentlog import SentLog
 
 DAMAGE_EVERY_S = 10.0
-"""How often the beginning of the file is read again, to find damage that the open connection cannot notice."""
+"""How often the beginning of the file is read again, to find damage that the open connection cannot
+notice.
+"""
 
 CHECKPOINT_EVERY_S = 2.0
-"""How often the write-ahead log is copied into the main file, so that a copy of only that file is nearly complete."""
+"""How often the write-ahead log is copied into the main file, so that a copy of only that file is nearly
+complete.
+"""
 
 SPARE_SHARE = 0.1
 """The share by which a file may exceed its limit, and which may be free in it, before it is rewritten."""
@@ -57,7 +61,9 @@ SHRINK_AGAIN_S = 3600.0
 """Pause after the disk has refused to rewrite the file."""
 
 MEMORY_BYTES = 16 * 2**20
-"""How much of a journal is read into memory if it cannot be written at the start: all incidents, and recent rows."""
+"""How much of a journal is read into memory if it cannot be written at the start: all incidents, and recent
+rows.
+"""
 
 NETWORK_FILESYSTEMS = {
     "9p",
@@ -75,8 +81,8 @@ NETWORK_FILESYSTEMS = {
 }
 """Types of file systems, as in /proc/self/mountinfo, on which SQLite's write-ahead log does not work.
 
-It needs memory that all processes share: https://www.sqlite.org/wal.html. File systems of type `fuse.…` count too,
-because most of them are remote.
+It needs memory that all processes share: https://www.sqlite.org/wal.html. File systems of type `fuse.…` count
+too, because most of them are remote.
 """
 
 
@@ -110,7 +116,8 @@ class JournalFile(Database):
     ) -> None:
         """Prepare a database file at `path` without opening it.
 
-        `meta` maps names to values, such as the version of canary. They are written to the file whenever it is opened.
+        `meta` maps names to values, such as the version of canary. They are written to the file whenever it
+        is opened.
         """
         super().__init__(path, empty_database())
         self.reports: list[str] = []
@@ -121,16 +128,18 @@ class JournalFile(Database):
         """The path without symbolic links. SQLite's other files lie beside it."""
         self.sent_log = SentLog(_real_path(path).with_name(f"{_real_path(path).name}.sent"))
         self._ids: list[tuple[int, int] | None] = []
-        """Device and inode of the open file, its write-ahead log, and the index of that log; empty if none is open."""
+        """Device and inode of the open file, its write-ahead log, and the index of that log; empty if none is
+        open.
+        """
         self._size = 0
         self._check_at = self._checkpoint_at = self._damage_at = self._shrink_at = 0.0
 
     def open(self, wait_for_disk: bool) -> None:
         """Open or create the file. Replace a damaged file by a new one with all readable rows.
 
-        With `wait_for_disk`, a disk that refuses writes is no error: the journal is then a copy in memory that can only be
-        read, and each transaction tries again to open the file. Raises JournalError if the file cannot be opened for writing,
-        or is another program's file.
+        With `wait_for_disk`, a disk that refuses writes is no error: the journal is then a copy in memory
+        that can only be read, and each transaction tries again to open the file. Raises JournalError if the
+        file cannot be opened for writing, or is another program's file.
         """
         try:
             try:
@@ -161,8 +170,8 @@ class JournalFile(Database):
     def fault(self) -> str:
         """Return what is wrong with the open file, such as `was deleted`, or an empty string if it is intact.
 
-        The file is examined every `FileIntervals.check_s`. From time to time, the call also copies the write-ahead log into the main
-        file.
+        The file is examined every `FileIntervals.check_s`. From time to time, the call also copies the
+        write-ahead log into the main file.
         """
         now = time.monotonic()
         if not self._ids or now < self._check_at:
@@ -190,7 +199,8 @@ class JournalFile(Database):
     def shrink(self, bytes_max: int) -> None:
         """Return the space of deleted rows to the file system if the file is well above `bytes_max`, as after its limit was lowered.
 
-        This rewrites the file, and needs free space of twice its new size. Without that space the file stays as it is.
+        This rewrites the file, and needs free space of twice its new size. Without that space the file stays
+        as it is.
         """
         pages, free, page_bytes = (
             self.first(f"PRAGMA {name}")[0] for name in ("page_count", "freelist_count", "page_size")
@@ -210,9 +220,9 @@ class JournalFile(Database):
 
         Readers never see a part of the new file.
 
-        `fault` is what is wrong with the old file, for the operator. `kept` are rows from the caller's memory, which are
-        written too. `last` has the highest position of each table, if known; new rows get higher ones. Raises JournalUnwritable
-        if the disk refuses the new file.
+        `fault` is what is wrong with the old file, for the operator. `kept` are rows from the caller's
+        memory, which are written too. `last` has the highest position of each table, if known; new rows get
+        higher ones. Raises JournalUnwritable if the disk refuses the new file.
         """
         with errors_of_writing(self.path):
             self._real = _real_path(self.path)
@@ -227,12 +237,13 @@ class JournalFile(Database):
         self._open()
         where = f"; the file there is now {aside}" if aside else ""
         self.reports.append(
-            f"the journal {self.path} {fault}{where}; it continues in a new file with {rows:,} earlier records"
+            f"the journal {self.path} {fault}{where}; it continues in a new file with {rows:,} "
+            "earlier records"
         )
 
     def _damage(self) -> str:
-        # Returns what a new reader finds damaged, or what an earlier one has noted. The connection of this object would
-        # not notice, because it has the most important pages in its cache.
+        # Returns what a new reader finds damaged, or what an earlier one has noted. The connection of this
+        # object would not notice, because it has the most important pages in its cache.
         try:
             with errors_of_reading(self.path), closing(connect(self._real, "mode=rw")) as connection:
                 reader = Database(self.path, connection)
@@ -245,11 +256,11 @@ class JournalFile(Database):
             return ""  # the file cannot be opened at the moment, which is no damage
         return str(note[0]) if note else ""
 
-    # --- opening -----------------------------------------------------------------------------------------------------
+    # --- opening --------------------------------------------------------------------------------------------
 
     def _open(self) -> None:
-        # Raises JournalError if neither a new file nor another attempt helps, for example because another agent has the
-        # lock.
+        # Raises JournalError if neither a new file nor another attempt helps, for example because another
+        # agent has the lock.
         check_is_file(self.path)
         with errors_of_writing(self.path):
             self._real = _real_path(self.path)
@@ -297,8 +308,8 @@ class JournalFile(Database):
             find_damage(database, self.path)
 
     def _check_log(self, database: sqlite3.Connection) -> None:
-        # SQLite silently ignores everything behind a damaged place of the write-ahead log, so a copy of the log is
-        # kept.
+        # SQLite silently ignores everything behind a damaged place of the write-ahead log, so a copy of the
+        # log is kept.
         log = self._beside("-wal")
         with suppress(sqlite3.DatabaseError, OSError):  # the next statements find other damage or a full disk
             valid_frames = checkpoint(database)
@@ -306,18 +317,19 @@ class JournalFile(Database):
                 copy = self._beside(f"-wal{_time_stamp()}")
                 shutil.copyfile(log, copy)
                 self.reports.append(
-                    f"the write-ahead log of the journal {self.path} is damaged; the newest records, usually of two seconds, "
-                    f"are lost; a copy of the log is {copy}"
+                    f"the write-ahead log of the journal {self.path} is damaged; the newest records, "
+                    f"usually of two seconds, are lost; a copy of the log is {copy}"
                 )
 
     def _lock_journal(self) -> None:
-        # The journal itself is locked as well, because it may have several names (hard links). On a network file system
-        # this lock would also exclude readers, because it is then of the same kind as SQLite's.
+        # The journal itself is locked as well, because it may have several names (hard links). On a network
+        # file system this lock would also exclude readers, because it is then of the same kind as SQLite's.
         if not is_on_network(self._real):
             self._lock(self._real)
 
     def _lock(self, path: Path) -> None:
-        # Raises JournalError if another agent has locked the file, and JournalUnwritable if it cannot be locked.
+        # Raises JournalError if another agent has locked the file, and JournalUnwritable if it cannot be
+        # locked.
         with errors_of_writing(self.path):
             if self._locks.take(path):
                 return
@@ -347,7 +359,7 @@ class JournalFile(Database):
             copy_rows(old, memory, {}, MEMORY_BYTES, {})
         return memory
 
-    # --- replacing ---------------------------------------------------------------------------------------------------
+    # --- replacing ------------------------------------------------------------------------------------------
 
     def _fill(self, new: Path, kept: KeptRows, last: Mapping[str, int]) -> int:
         # The copied rows may take half of the free space on the disk.
@@ -381,9 +393,9 @@ class JournalFile(Database):
         return connection
 
     def _set_aside(self) -> Path | None:
-        # Renames the file, and its write-ahead log, to a name with the time. Returns that name, or None if there is no
-        # file. If another file has taken the place of the open one, the log beside it still belongs to the open one. It
-        # is deleted, because SQLite would apply it to the wrong file.
+        # Renames the file, and its write-ahead log, to a name with the time. Returns that name, or None if
+        # there is no file. If another file has taken the place of the open one, the log beside it still
+        # belongs to the open one. It is deleted, because SQLite would apply it to the wrong file.
         was_replaced = bool(self._ids) and file_id(self._real) != self._ids[0]
         for ending in ("-wal", "-shm"):
             if was_replaced and file_id(self._beside(ending)) in self._ids[1:]:
@@ -406,8 +418,9 @@ class JournalFile(Database):
 class _Locks:
     """The files that this process has locked against other processes."""
 
-    # The system releases the locks of a killed agent, so no stale lock remains. A locked file stays open, because
-    # closing it would also release SQLite's own locks on it: https://www.sqlite.org/howtocorrupt.html, section 2.2.
+    # The system releases the locks of a killed agent, so no stale lock remains. A locked file stays open,
+    # because closing it would also release SQLite's own locks on it:
+    # https://www.sqlite.org/howtocorrupt.html, section 2.2.
 
     def __init__(self) -> None:
         self._files: dict[tuple[int, int] | None, BinaryIO] = {}
@@ -436,12 +449,16 @@ class _Locks:
 
 
 def _real_path(path: Path) -> Path:
-    # Unlike `Path.resolve`, this raises no RuntimeError if symbolic links form a circle. SQLite then reports the error.
+    # Unlike `Path.resolve`, this raises no RuntimeError if symbolic links form a circle. SQLite then reports
+    # the error.
     return Path(os.path.realpath(path))
 
 
 def is_on_network(path: Path) -> bool:
-    """Return True if `path` is on a network file system, such as NFS. False if the operating system does not report that."""
+    """Return True if `path` is on a network file system, such as NFS.
+
+    False if the operating system does not report that.
+    """
     device = path.parent.stat().st_dev
     number = f"{os.major(device)}:{os.minor(device)}"
     with suppress(OSError), open("/proc/self/mountinfo") as mounts:

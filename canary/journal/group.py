@@ -1,7 +1,7 @@
 """Reads several journals as one, such as those of all agents of a fleet.
 
-Each agent judges the deliveries to its own canaries, so the journals complement each other. What several journals contain, such as a
-journal and its backup, counts once.
+Each agent judges the deliveries to its own canaries, so the journals complement each other. What several
+journals contain, such as a journal and its backup, counts once.
 """
 
 from collections import Counter
@@ -24,11 +24,16 @@ CLOCK_ALARMS_MAX = 10_000
 """The most alarms about its clock that are read from a journal."""
 
 VERDICTS_APART_S = 30.0
-"""Two agents with right clocks end their work on one heartbeat within this time: a deadline and an audit window."""
+"""Two agents with right clocks end their work on one heartbeat within this time: a deadline and an audit
+window.
+"""
 
 
 class JournalGroup:
-    """The journals of several agents, read as one. The class has those methods of `Follower` that reports need."""
+    """The journals of several agents, read as one.
+
+    The class has those methods of `Follower` that reports need.
+    """
 
     def __init__(self, journals: Mapping[Path, Follower]) -> None:
         self.journals = tuple(journals.values())
@@ -114,8 +119,8 @@ class JournalGroup:
     def incidents(self, open_only: bool = False, since_wall: float | None = None) -> list[Incident]:
         """Return the incidents, oldest first. Records of several agents about the same failure are merged.
 
-        With `open_only`, only incidents that are not over for every agent are returned. With `since_wall`, incidents that ended
-        before this Unix time are left out.
+        With `open_only`, only incidents that are not over for every agent are returned. With `since_wall`,
+        incidents that ended before this Unix time are left out.
         """
         ends_after = since_wall if since_wall is not None else 0.0
         return [
@@ -159,7 +164,8 @@ class JournalGroup:
         """Return how many rows were deleted, skipped or never written, by the causes that `Follower.dropped` explains."""
         lost: dict[str, Counter[str]] = {}
         for name, journal in zip(self.names, self.journals, strict=True):
-            # The union has the larger number of each cause, because a journal and its backup have lost the same rows.
+            # The union has the larger number of each cause, because a journal and its backup have lost the
+            # same rows.
             lost[name] = lost.get(name, Counter()) | Counter(journal.dropped())
         total: Counter[str] = Counter()
         for one in lost.values():
@@ -172,7 +178,10 @@ JournalRecords = Follower | JournalGroup
 
 
 class _Clock:
-    """The wall clock of one journal. Incidents that a wrong clock has dated must be moved to meet those of other agents."""
+    """The wall clock of one journal.
+
+    Incidents that a wrong clock has dated must be moved to meet those of other agents.
+    """
 
     def __init__(self, journal: Follower) -> None:
         self.journal = journal
@@ -182,8 +191,8 @@ class _Clock:
     def corrected(self, incident: Incident, others: Sequence["_Clock"]) -> Incident:
         """Return an incident of this journal on the right time, by the alarms about its clock.
 
-        Such an alarm comes only after `void_alarm`. Without any, the time is that of the first of `others` that has judged
-        one of the incident's heartbeats too.
+        Such an alarm comes only after `void_alarm`. Without any, the time is that of the first of `others`
+        that has judged one of the incident's heartbeats too.
         """
         ended_wall = inf if incident.resolved_wall is None else incident.resolved_wall
         ahead_s = self._ahead_s(ended_wall) if self._alarms else self._ahead_of_others_s(incident, others)

@@ -1,7 +1,8 @@
 """Keeps the maintenance windows of an agent in its journal, where commands in other processes start, plan and end them.
 
-`canary maintenance` writes a window to the journal, and the running agent looks for changes every two seconds. So they need no
-connection to each other, and an agent that was killed or restarted finds its windows again.
+`canary maintenance` writes a window to the journal, and the running agent looks for changes every two
+seconds. So they need no connection to each other, and an agent that was killed or restarted finds its windows
+again.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -22,16 +23,25 @@ from canary.judge.incident.maintenance import coming_windows
 from canary.supervision import isolated, keep_running
 
 CHECK_S = 2.0
-"""Pause between two looks for windows that begin or end. It is shorter than the default pause allowance, before which nothing pages."""
+"""Pause between two looks for windows that begin or end.
+
+It is shorter than the default pause allowance, before which nothing pages.
+"""
 
 READ_S = 5.0
-"""A disk that does not answer within this time is tried again later. Until then the known windows continue, and end in time."""
+"""A disk that does not answer within this time is tried again later.
+
+Until then the known windows continue, and end in time.
+"""
 
 DURATION_MAX_S = 7 * 86400.0
 """The longest maintenance. No alert is sent meanwhile, so a forgotten one must end by itself."""
 
 KEPT_S = RECURRING_MAX_S
-"""How long a window that is over stays in the journal. A recurring one that was ended early must not begin again."""
+"""How long a window that is over stays in the journal.
+
+A recurring one that was ended early must not begin again.
+"""
 
 PART = "maintenance"
 
@@ -58,7 +68,10 @@ def agent_notes(recurring: Iterable[RecurringMaintenance], shards: Iterable[str]
 
 
 def known_shards(journal: Follower) -> tuple[str, ...]:
-    """Return the names of all shards in the agent's configuration. Empty if it has not stored them; earlier versions do not."""
+    """Return the names of all shards in the agent's configuration.
+
+    Empty if it has not stored them; earlier versions do not.
+    """
     return journal.notes(SHARDS, tuple[str, ...]).get("", ())
 
 
@@ -71,8 +84,8 @@ def read_windows(journal: Follower, now_wall: float) -> list[MaintenanceWindow]:
 def store_window(journal: Follower, window: MaintenanceWindow, now_wall: float) -> None:
     """Store a maintenance window, replacing one with the same id. The agent reads it within two seconds.
 
-    Windows that ended more than KEPT_S before `now_wall` are deleted, if the journal has lasted so long since: `now_wall` may come
-    from a wrong clock. Raises JournalUnwritable if the disk refuses the write.
+    Windows that ended more than KEPT_S before `now_wall` are deleted, if the journal has lasted so long
+    since: `now_wall` may come from a wrong clock. Raises JournalUnwritable if the disk refuses the write.
     """
     kept_since_wall = now_wall - KEPT_S
     if (history := journal.clock_history()) is not None:
@@ -119,7 +132,8 @@ class MaintenanceReporter:
         await keep_running(PART, self._keep_reporting, report)
 
     async def _keep_reporting(self, report: Callable[[MaintenanceChanged], Awaitable[None]]) -> None:
-        # First, so that a known window ends also if each read fails by a bug. It would hold back alerts for ever.
+        # First, so that a known window ends also if each read fails by a bug. It would hold back alerts for
+        # ever.
         await self._report_changes(report)
         with polling(self.journal) as poller:
             while True:
@@ -129,7 +143,8 @@ class MaintenanceReporter:
                 await self._report_changes(report)
 
     async def _report_changes(self, report: Callable[[MaintenanceChanged], Awaitable[None]]) -> None:
-        # A change counts as reported only afterwards, so that a restart of this task repeats one that has failed.
+        # A change counts as reported only afterwards, so that a restart of this task repeats one that has
+        # failed.
         current = in_effect(self.known, self.wall())
         for window in list(self._reported.values()):
             if window.id not in current:

@@ -15,7 +15,8 @@ _SKELETON = (
     b'"stored":true,"replayed":true,"flags":["duplicated"],"labels":{"shard":"","sender":{"region":"","node":"",'
     b'"build":"","canary":""},"receiver":{"region":"","node":"","build":"","canary":""},"shape":{"channel":"messaging:",'
     b'"size":"small","text":"ascii"},"session":"new"},"upgrades":null},{"heartbeat":"","route":{"sender":"",'
-    b'"receiver":""},"verdict":"delivered","reason":"arrived in time","at":17,"received_at":17,"latency_s":0.0,'
+    b'"receiver":""},"verdict":"delivered","reason":"arrived in '
+    b'time","at":17,"received_at":17,"latency_s":0.0,'
     b'"stamp":"kernel","stored":null,"replayed":null,"flags":[],"labels":{"shard":"","sender":{"region":"","node":"",'
     b'"build":"","canary":""},"receiver":{"region":"","node":"","build":"","canary":""},"shape":{"channel":"",'
     b'"size":"small","text":"ascii"},"session":"old"},"upgrades":null}],"at":17,"leaks":[]}'
@@ -27,16 +28,20 @@ It is part of the file format: if one byte of it changes, no existing row can be
 
 
 def compress(text: bytes, level: int = 3, skeleton: bytes = _SKELETON) -> bytes:
-    """Compress the JSON text of a database row. `decompress`, with the same preset dictionary, is the inverse function."""
-    # A row repeats the names of the same canaries and nodes for each route, so a fast compression level reduces it to a
-    # twelfth. Level 3 takes as long as level 1, and level 4 twice as long.
+    """Compress the JSON text of a database row.
+
+    `decompress`, with the same preset dictionary, is the inverse function.
+    """
+    # A row repeats the names of the same canaries and nodes for each route, so a fast compression level
+    # reduces it to a twelfth. Level 3 takes as long as level 1, and level 4 twice as long.
     packer = zlib.compressobj(level, zdict=skeleton)
     return packer.compress(text) + packer.flush()
 
 
 def decompress(packed: bytes, skeleton: bytes = _SKELETON) -> bytes:
     """Decompress the JSON text of a database row. Raises zlib.error if the data is damaged."""
-    # Rows of format 1 were compressed without the preset dictionary. zlib's header says whether one is needed.
+    # Rows of format 1 were compressed without the preset dictionary. zlib's header says whether one is
+    # needed.
     unpacker = zlib.decompressobj(zdict=skeleton)
     text = unpacker.decompress(packed)
     if not unpacker.eof:

@@ -15,7 +15,10 @@ T = TypeVar("T")
 
 
 class JournalPoller:
-    """Reads a journal in a thread, so that a slow disk does not delay the event loop. Create it with `polling`."""
+    """Reads a journal in a thread, so that a slow disk does not delay the event loop.
+
+    Create it with `polling`.
+    """
 
     # The file stays open between the reads, because opening it takes thirty times as long as a short query.
 
@@ -29,9 +32,10 @@ class JournalPoller:
         self._is_closed = False
 
     async def read(self, query: Callable[[Follower], T], otherwise: T) -> T:
-        """Return `query(journal)`, which is computed in a thread. Return `otherwise` if the journal cannot be read.
+        """Return `query(journal)`, which is computed in a thread.
 
-        If the caller cancels this, the thread continues until the disk answers. The next call waits for it.
+        Return `otherwise` if the journal cannot be read. If the caller cancels this, the thread continues
+        until the disk answers. The next call waits for it.
         """
         return await trio.to_thread.run_sync(
             self._read, query, otherwise, limiter=self._thread, abandon_on_cancel=True
@@ -48,7 +52,8 @@ class JournalPoller:
     def _query(self, query: Callable[[Follower], T], otherwise: T) -> T:
         try:
             if self._journal is None:
-                # The caller decides how often the file is read, so each read is from the file that is at the path now.
+                # The caller decides how often the file is read, so each read is from the file that is at the
+                # path now.
                 self._journal = self._file.enter_context(follow(self._path, check_every_s=0.0))
             return query(self._journal)
         except JournalError:  # the agent's writer reports that

@@ -52,11 +52,12 @@ _ONLY = {None: "", True: "failed AND", False: "NOT failed AND"}
 class Follower:
     """Reads a journal. Create it with `follow`.
 
-    The table `heartbeats` has the results of heartbeats, `probes` those of probes, and `transitions` all other events, such as
-    alarms. The number of a row is its position. A cursor stores the position of the last row that a reader has processed.
+    The table `heartbeats` has the results of heartbeats, `probes` those of probes, and `transitions` all
+    other events, such as alarms. The number of a row is its position. A cursor stores the position of the
+    last row that a reader has processed.
 
-    All methods raise JournalError if the file cannot be read. A damaged file raises JournalDamaged, which is also a
-    JournalUnwritable; try again after some seconds, because a running agent replaces the file.
+    All methods raise JournalError if the file cannot be read. A damaged file raises JournalDamaged, which is
+    also a JournalUnwritable; try again after some seconds, because a running agent replaces the file.
     """
 
     def __init__(self, database: Database) -> None:
@@ -95,7 +96,10 @@ class Follower:
         """Return True if the reader `cursor`, such as `traces`, has processed any version of this heartbeat's result."""
         return (
             self._database.first(
-                f"SELECT 1 FROM heartbeats WHERE {same_heartbeat('heartbeat', '?1')} AND position <= ?2 LIMIT 1",
+                (
+                    f"SELECT 1 FROM heartbeats WHERE {same_heartbeat('heartbeat', '?1')} AND position "
+                    "<= ?2 LIMIT 1"
+                ),
                 (heartbeat, self.cursor(cursor)),
             )
             is not None
@@ -123,7 +127,10 @@ class Follower:
         """
         return list(
             self._database.query(
-                f"SELECT position, body, failed FROM heartbeats WHERE {_ONLY[failed]} position > ? ORDER BY position LIMIT ?",
+                (
+                    f"SELECT position, body, failed FROM heartbeats WHERE {_ONLY[failed]} position > ? "
+                    "ORDER BY position LIMIT ?"
+                ),
                 (position, limit),
                 lambda found, body, failed: ClosedRow(found, unpack_closed(body), bool(failed)),
             )
@@ -134,11 +141,15 @@ class Follower:
     ) -> list[tuple[int, T]]:
         """Return up to `limit` results of heartbeats before `position`, newest first, each with its position.
 
-        `as_type` is `Closed`, or a class with some of its fields, which is decoded faster. For `failed` see `heartbeats_after`.
+        `as_type` is `Closed`, or a class with some of its fields, which is decoded faster. For `failed` see
+        `heartbeats_after`.
         """
         return list(
             self._database.query(
-                f"SELECT position, body FROM heartbeats WHERE {_ONLY[failed]} position < ? ORDER BY position DESC LIMIT ?",
+                (
+                    f"SELECT position, body FROM heartbeats WHERE {_ONLY[failed]} position < ? ORDER BY "
+                    "position DESC LIMIT ?"
+                ),
                 (position, limit),
                 lambda found, body: (found, msgspec.json.decode(unpacked(body), type=as_type)),
             )
@@ -159,8 +170,8 @@ class Follower:
     def positions_between(self, begin_wall: float, end_wall: float, after: int = 0) -> tuple[int, int]:
         """Return the positions after which and up to which the heartbeats are stored that were due between two Unix times.
 
-        They are approximate, because rows are in the order in which the results became known. If the clock has jumped, rows with
-        other dates may lie between them. Rows up to the position `after` are ignored.
+        They are approximate, because rows are in the order in which the results became known. If the clock
+        has jumped, rows with other dates may lie between them. Rows up to the position `after` are ignored.
         """
         ranges = self._position_ranges(begin_wall, end_wall, after)
         return self._bisect(begin_wall, *ranges[0]), self._bisect(end_wall, *ranges[-1])
@@ -174,11 +185,15 @@ class Follower:
         return [(low, high) for low, high in ranges if low < high] or [(newest, newest)]
 
     def _bisect(self, wall: float, low: int, high: int) -> int:
-        # Returns the position of the last heartbeat that was due before `wall`, among those after `low` and up to `high`.
+        # Returns the position of the last heartbeat that was due before `wall`, among those after `low` and
+        # up to `high`.
         while low < high:
             middle = (low + high) // 2
             due_wall = self._database.first(
-                "SELECT due_wall FROM heartbeats WHERE position > ? AND position <= ? ORDER BY position LIMIT 1",
+                (
+                    "SELECT due_wall FROM heartbeats WHERE position > ? AND position <= ? ORDER BY "
+                    "position LIMIT 1"
+                ),
                 (middle, high),
             )
             if due_wall is None or due_wall[0] >= wall:
@@ -197,15 +212,18 @@ class Follower:
         return self._last(same_heartbeat("heartbeat", "?1"), heartbeat)
 
     def _heartbeat_of(self, trace: str) -> str | None:
-        # The trace id is computed from the heartbeat id and cannot be reversed, so this scans all ids: a second for
-        # half a million.
+        # The trace id is computed from the heartbeat id and cannot be reversed, so this scans all ids: a
+        # second for half a million.
         names = self._database.query("SELECT DISTINCT heartbeat FROM heartbeats ORDER BY position DESC")
         return next((name for (name,) in names if trace_id(HeartbeatId(name)) == trace), None)
 
     def has(self, heartbeat: HeartbeatId, begin_wall: float, end_wall: float) -> bool:
         """Return True if the journal contains this heartbeat, and it was due between two Unix times."""
         found = self._database.first(
-            f"SELECT 1 FROM heartbeats WHERE {same_heartbeat('heartbeat', '?1')} AND due_wall >= ?2 AND due_wall < ?3 LIMIT 1",
+            (
+                f"SELECT 1 FROM heartbeats WHERE {same_heartbeat('heartbeat', '?1')} AND due_wall >= ?2 AND "
+                "due_wall < ?3 LIMIT 1"
+            ),
             (heartbeat, begin_wall, end_wall),
         )
         return found is not None
@@ -243,7 +261,8 @@ class Follower:
     def incident_changes(self, up_to: int, first: bool = False) -> list[TransitionRow]:
         """Return the latest `IncidentChanged` of each incident, or with `first` the earliest, in the order of the journal.
 
-        Rows after the position `up_to` are ignored, and so are changes about which no alert is sent because of maintenance.
+        Rows after the position `up_to` are ignored, and so are changes about which no alert is sent because
+        of maintenance.
         """
         which = "min" if first else "max"
         return self._transitions(
@@ -255,7 +274,10 @@ class Follower:
         )
 
     def newest_transition(self) -> int:
-        """Return the position of the newest transition, or 0 if there is none. Heartbeats have positions of their own."""
+        """Return the position of the newest transition, or 0 if there is none.
+
+        Heartbeats have positions of their own.
+        """
         return int(self._database.first("SELECT max(position) FROM transitions")[0] or 0)
 
     def _transitions(self, condition: str, *values: object) -> list[TransitionRow]:
@@ -274,12 +296,13 @@ class Follower:
         positions: tuple[float, float] = (0, inf),
         failed: bool | None = None,
     ) -> Iterator[Closed]:
-        """Yield the latest result of each heartbeat that was due between two Unix times. Rows are read one at a time.
+        """Yield the latest result of each heartbeat that was due between two Unix times.
 
-        `positions` limits the rows that are searched to those after the first and up to the second. `failed` selects the heartbeats
-        with a failure (True) or without one (False).
+        Rows are read one at a time. `positions` limits the rows that are searched to those after the first
+        and up to the second. `failed` selects the heartbeats with a failure (True) or without one (False).
 
-        The order is that in which these results were stored. The result does not change if an agent writes meanwhile.
+        The order is that in which these results were stored. The result does not change if an agent writes
+        meanwhile.
         """
         return self._database.query(
             f"SELECT body FROM heartbeats AS one WHERE {_ONLY[failed]} position > ?3 AND position <= ?4"
@@ -310,8 +333,8 @@ class Follower:
         """
         wanted = " OR ".join(f"({_any_of([kind])} AND wall >= ?)" for kind in since)
         return self._database.query(
-            f"SELECT position, wall, event, body FROM transitions WHERE ({wanted}) AND wall < ? AND position <= ?"
-            " AND position > ? ORDER BY position",
+            f"SELECT position, wall, event, body FROM transitions WHERE ({wanted}) AND wall < ? AND "
+            "position <= ? AND position > ? ORDER BY position",
             (*since.values(), end_wall, last, after),
             lambda *row: transition_row(*row).event,
         )
@@ -336,7 +359,10 @@ class Follower:
         return self._probes(condition, function, begin_wall, end_wall, limit)
 
     def round(self, name: str) -> list[ProbeRow]:
-        """Return the results of a round of probes, oldest first. `name` is the id of one of them, of the round, or of its trace."""
+        """Return the results of a round of probes, oldest first.
+
+        `name` is the id of one of them, of the round, or of its trace.
+        """
         trace = trace_id(HeartbeatId(f"{name}.")) if "." in name else name.lower()
         is_id = re.fullmatch("[0-9a-f]{32}", trace)
         return self._probes("trace = ? ORDER BY position", bytes.fromhex(trace)) if is_id else []
@@ -367,7 +393,10 @@ class Follower:
         return self._database.first("SELECT 1 FROM sqlite_master WHERE name = ?", (table,)) is not None
 
     def sum_rows(self, width_s: int, begin_wall: float, end_wall: float, table: str = "sums") -> list[bytes]:
-        """Return the packed sums of one width that begin between two Unix times, in order. `canary.journal.sums` reads them."""
+        """Return the packed sums of one width that begin between two Unix times, in order.
+
+        `canary.journal.sums` reads them.
+        """
         return self._sums(table, "body", width_s, begin_wall, end_wall)
 
     def sum_walls(self, width_s: int, begin_wall: float, end_wall: float, table: str = "sums") -> list[float]:
@@ -381,7 +410,10 @@ class Follower:
         return list(self._database.query(f"SELECT {column} FROM {rows}", values, lambda value: value))
 
     def decoded(self, decode: Callable[[bytes], T], body: bytes) -> T:
-        """Return `decode(body)` for a row of this journal. Raises JournalDamaged if the row is not as it was written."""
+        """Return `decode(body)` for a row of this journal.
+
+        Raises JournalDamaged if the row is not as it was written.
+        """
         found: T = self._database.first(
             "SELECT ?", (body,), decode
         )  # so that the damage is reported to the agent
@@ -390,15 +422,16 @@ class Follower:
     def incidents(self, open_only: bool = False, since_wall: float | None = None) -> list[Incident]:
         """Return the incidents with their latest state, oldest first.
 
-        With `open_only`, only incidents that are not over are returned. With `since_wall`, incidents that ended before
-        this Unix time are left out.
+        With `open_only`, only incidents that are not over are returned. With `since_wall`, incidents that
+        ended before this Unix time are left out.
 
-        An incident that is dated after the present, by a clock that has been corrected since, counts as older than the others.
+        An incident that is dated after the present, by a clock that has been corrected since, counts as older
+        than the others.
         """
         incidents = list(
             self._database.query(
-                "SELECT body FROM incidents WHERE resolved_wall IS NULL OR (NOT :open_only AND resolved_wall >= :since)"
-                " ORDER BY opened_wall, id",
+                "SELECT body FROM incidents WHERE resolved_wall IS NULL OR (NOT :open_only AND "
+                "resolved_wall >= :since) ORDER BY opened_wall, id",
                 {"open_only": open_only, "since": since_wall if since_wall is not None else 0.0},
                 decode_incident,
             )
@@ -420,9 +453,9 @@ class Follower:
     def start_cursor(self, name: str, follows: str, first: int = 0) -> int:
         """Create the cursor `name` at the position `first`, unless it exists, and return its stored position.
 
-        `follows` names the rows that the reader processes, and so those that count as unread: `heartbeats` (without a failure),
-        `failures`, `probes`, `attempts`, `transitions` or `incidents` (their changes). Raises
-        JournalUnwritable if the disk refuses the write.
+        `follows` names the rows that the reader processes, and so those that count as unread: `heartbeats`
+        (without a failure), `failures`, `probes`, `attempts`, `transitions` or `incidents` (their changes).
+        Raises JournalUnwritable if the disk refuses the write.
         """
         self._follows[name] = follows
         with self._database.transaction() as database:
@@ -430,7 +463,10 @@ class Follower:
         return self.cursor(name)
 
     def remove_cursor(self, name: str) -> None:
-        """Delete the cursor of a reader that no longer exists. Raises JournalUnwritable if the disk refuses the write."""
+        """Delete the cursor of a reader that no longer exists.
+
+        Raises JournalUnwritable if the disk refuses the write.
+        """
         with self._database.transaction() as database:
             database.execute("DELETE FROM cursors WHERE name = ?", (name,))
 
@@ -446,7 +482,10 @@ class Follower:
         }
 
     def size_bytes(self) -> int:
-        """Return the size of all rows. The file may be larger, because SQLite keeps the space of deleted rows."""
+        """Return the size of all rows.
+
+        The file may be larger, because SQLite keeps the space of deleted rows.
+        """
         pages, free, page_bytes = (
             self._database.first(f"PRAGMA {name}")[0]
             for name in ("page_count", "freelist_count", "page_size")
@@ -456,8 +495,8 @@ class Follower:
     def advance_cursor(self, name: str, position: int, given_up: int = 0) -> None:
         """Save that the reader `name` has processed all rows up to `position`. A cursor never moves back.
 
-        `given_up` is how many of these rows the reader had to skip; the journal keeps the total. Raises JournalUnwritable if
-        the disk refuses the write.
+        `given_up` is how many of these rows the reader had to skip; the journal keeps the total. Raises
+        JournalUnwritable if the disk refuses the write.
         """
         with self._database.transaction() as database:
             database.execute(
@@ -473,8 +512,8 @@ class Follower:
     def notes(self, prefix: str, as_type: type[T]) -> dict[str, T]:
         """Return the notes whose names begin with `prefix`, each as an object of the class `as_type`.
 
-        A note is a small record, such as a planned maintenance window. The keys of the result are the names without the
-        prefix. A note that cannot be decoded is left out.
+        A note is a small record, such as a planned maintenance window. The keys of the result are the names
+        without the prefix. A note that cannot be decoded is left out.
         """
         decode = msgspec.json.Decoder(as_type).decode
         notes = {}
@@ -498,7 +537,8 @@ class Follower:
     def write_notes(self, notes: Mapping[str, object]) -> None:
         """Store notes by their names. A value of None deletes the note.
 
-        Any process may call this while an agent writes the journal. Raises JournalUnwritable if the disk refuses the write.
+        Any process may call this while an agent writes the journal. Raises JournalUnwritable if the disk
+        refuses the write.
         """
         with self._database.transaction() as database:
             for name, value in notes.items():
@@ -512,7 +552,8 @@ class Follower:
 
         The keys of the result are:
 
-        * `heartbeats`: results of heartbeats that were deleted because of their age or the size of the journal
+        * `heartbeats`: results of heartbeats that were deleted because of their age or the size of the
+          journal
         * `probes`, `attempts`: results of probes, and attempts, that were deleted for the same reasons
         * `transitions`: other events, such as alarms, that were deleted for the same reasons
         * `unread_NAME`: deleted in this way before the reader NAME had processed them
@@ -543,12 +584,13 @@ def follow(
 ) -> Iterator[Follower]:
     """Open a journal for reading, and yield a `Follower`.
 
-    An agent may write the file meanwhile. If it replaces a damaged file, reading continues in the new one after at most
-    `check_every_s`, and the positions continue. Neither the file nor its folder needs to be writable, except to save a cursor.
+    An agent may write the file meanwhile. If it replaces a damaged file, reading continues in the new one
+    after at most `check_every_s`, and the positions continue. Neither the file nor its folder needs to be
+    writable, except to save a cursor.
 
-    With `must_exist`, raises JournalMissing if the file is missing, and JournalError if it cannot be read. Without it, the
-    journal appears empty for that time, such as while an agent waits for its disk, and saving a cursor raises
-    JournalUnwritable.
+    With `must_exist`, raises JournalMissing if the file is missing, and JournalError if it cannot be read.
+    Without it, the journal appears empty for that time, such as while an agent waits for its disk, and saving
+    a cursor raises JournalUnwritable.
     """
     with closing(FollowedDatabase(path, must_exist, check_every_s)) as database:
         yield Follower(database)

@@ -1,7 +1,8 @@
 """File format of the journal: its tables, and the conversion between events and rows.
 
-All times in the file are Unix times. The `..._on_wall` functions convert an event from the monotonic clock of the
-agent that wrote it, so the `at` fields of an event that was read back are Unix times. This module opens no file.
+All times in the file are Unix times. The `..._on_wall` functions convert an event from the monotonic clock of
+the agent that wrote it, so the `at` fields of an event that was read back are Unix times. This module opens
+no file.
 """
 
 from dataclasses import dataclass
@@ -51,21 +52,22 @@ SCHEMA_VERSION = 8
 READABLE = (1, 2, 3, 4, 5, 6, 7, SCHEMA_VERSION)
 """The formats that this version reads.
 
-Format 1 has no heartbeat shapes, no leaks and no `blind` events; its rows are read with the defaults of these fields.
-Before format 3, all cursors counted heartbeats, and failed heartbeats had no index; the next agent that writes the
-file adds both.
+Format 1 has no heartbeat shapes, no leaks and no `blind` events; its rows are read with the defaults of these
+fields. Before format 3, all cursors counted heartbeats, and failed heartbeats had no index; the next agent
+that writes the file adds both.
 
 Format 4 has `maintenance` events, which earlier versions cannot read.
 
-Format 5 has compact rows of heartbeats (`canary/journal/compact.py`), and its index of heartbeat ids begins with the sequence number.
-The next agent that writes an older file replaces the index.
+Format 5 has compact rows of heartbeats (`canary/journal/compact.py`), and its index of heartbeat ids begins
+with the sequence number. The next agent that writes an older file replaces the index.
 
-In format 6, the shape of a heartbeat and the ages of the sessions are no longer in the form of a compact row, but beside it.
+In format 6, the shape of a heartbeat and the ages of the sessions are no longer in the form of a compact row,
+but beside it.
 
 Format 7 has sums (`canary/journal/sums/`). The next agent that writes an older file makes them from its rows.
 
-Format 8 has probes and their sums, and incidents of other functions than text. It may have the table `attempts`, which the
-versions that do not know it leave alone.
+Format 8 has probes and their sums, and incidents of other functions than text. It may have the table
+`attempts`, which the versions that do not know it leave alone.
 """
 
 APPLICATION_ID = 0x634E5259
@@ -76,11 +78,16 @@ _SEQ = "substr({0}, length(rtrim({0}, '0123456789')) + 1)"
 """SQL for the sequence number at the end of a heartbeat id, such as `42` in `k3x9.us-east-1.42`."""
 
 INDEXES = (
-    f"CREATE INDEX IF NOT EXISTS heartbeats_by_seq ON heartbeats ({_SEQ.format('heartbeat')}, heartbeat, position)",
+    (
+        f"CREATE INDEX IF NOT EXISTS heartbeats_by_seq ON heartbeats ({_SEQ.format('heartbeat')}, heartbeat, "
+        "position)"
+    ),
     "CREATE INDEX IF NOT EXISTS heartbeats_failed ON heartbeats (position) WHERE failed",
 )
-"""The first index finds a heartbeat by its id. It begins with the sequence number, which is about the same for the new
-heartbeats of all senders. So they are written to the same few pages, and pages are most of the cost of a transaction."""
+"""The first index finds a heartbeat by its id. It begins with the sequence number, which is about the same
+for the new heartbeats of all senders. So they are written to the same few pages, and pages are most of the
+cost of a transaction.
+"""
 
 SUMS_TABLE = """CREATE TABLE IF NOT EXISTS sums (
     width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL, PRIMARY KEY (width_s, begin_wall))"""
@@ -154,7 +161,10 @@ _PROBE_SKELETON = (
     b'"is_judged":true}],"steps":[{"name":"","canary":"","began_at":17,"at":17,"error":"","remedy":"","span_id":""},{"name":"",'
     b'"canary":"","began_at":17,"at":17,"error":"","remedy":"","span_id":""}],"remedy":""}'
 )
-"""Preset dictionary for compressing probes. It is part of the file format: if one byte of it changes, no existing row can be read."""
+"""Preset dictionary for compressing probes.
+
+It is part of the file format: if one byte of it changes, no existing row can be read.
+"""
 
 _PROBE_DECODER = msgspec.json.Decoder(Probed)
 
@@ -164,7 +174,8 @@ def same_heartbeat(one: str, other: str) -> str:
 
     `one` and `other` are names of columns, or numbered parameters such as `?1`.
     """
-    # With `=` in place of `IS`, SQLite puts a parameter into the indexed expression, and then reads the whole table.
+    # With `=` in place of `IS`, SQLite puts a parameter into the indexed expression, and then reads the whole
+    # table.
     return f"{_SEQ.format(one)} = {_SEQ.format(other)} AND {one} IS {other}"
 
 
@@ -175,12 +186,18 @@ class Author(NamedTuple):
     agent: str = ""
     version: str = ""
     instance_id: str = ""
-    """Its `service.instance.id`, which differs between the agents of one host. Empty in journals of older versions."""
+    """Its `service.instance.id`, which differs between the agents of one host.
+
+    Empty in journals of older versions.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Unsettled:
-    """A heartbeat that was sent and has no complete result yet. Its `due_at` is on the clock of the current run."""
+    """A heartbeat that was sent and has no complete result yet.
+
+    Its `due_at` is on the clock of the current run.
+    """
 
     heartbeat: Heartbeat
     sent_wall: float
@@ -256,7 +273,10 @@ def transition_row(position: int, wall: float, name: str, body: bytes) -> Transi
 
 
 def probe_values(probed: Probed, offset_s: float, is_planned: bool) -> tuple[Any, ...]:
-    """Return the row of a probe. `offset_s` is added to each monotonic time, and the result is rounded to microseconds."""
+    """Return the row of a probe.
+
+    `offset_s` is added to each monotonic time, and the result is rounded to microseconds.
+    """
 
     def wall(at: float) -> float:
         return round(at + offset_s, 6)

@@ -1,4 +1,7 @@
-"""Copies what can still be read of a damaged journal into a new one. Rows keep their positions and incidents their ids."""
+"""Copies what can still be read of a damaged journal into a new one.
+
+Rows keep their positions and incidents their ids.
+"""
 
 import shutil
 import sqlite3
@@ -32,10 +35,16 @@ from canary.journal.sums.stored import unpack_sums
 
 Row = tuple[Any, ...]
 KeptRows = Mapping[str, Iterable[Row]]
-"""Name of a table -> rows that are known from memory. They replace those of the damaged file with the same key."""
+"""Name of a table -> rows that are known from memory.
+
+They replace those of the damaged file with the same key.
+"""
 
 COPY_S = 30.0
-"""Longest time to copy one table. Meanwhile events wait in memory; 30 s are enough for some million heartbeats."""
+"""Longest time to copy one table.
+
+Meanwhile events wait in memory; 30 s are enough for some million heartbeats.
+"""
 
 CHUNK_ROWS = 1_000
 """Rows copied in one transaction."""
@@ -44,7 +53,9 @@ LOG_HEADER_BYTES, FRAME_HEADER_BYTES = 32, 24
 """Sizes in SQLite's write-ahead log. A frame is a header and one page."""
 
 HEADER_BYTES, PAGE_BYTES = 100, 4096
-"""Size of the header of an SQLite file, and of its first page, which contains the header and the list of tables."""
+"""Size of the header of an SQLite file, and of its first page, which contains the header and the list of
+tables.
+"""
 SQLITE_HEADER = b"SQLite format 3\0"
 """The first bytes of every SQLite file."""
 
@@ -60,9 +71,10 @@ def _incident_row(name: str, opened_wall: float, resolved_wall: float | None, bo
 
 
 def _repaired_incident_row(name: str, opened_wall: float, resolved_wall: float | None, body: bytes) -> Row:
-    """Return the row of an incident. An open one that cannot be decoded keeps the fields that can, and gets neutral others.
+    """Return the row of an incident.
 
-    Its alerts may have been sent, and only an incident with the same id can resolve them.
+    An open one that cannot be decoded keeps the fields that can, and gets neutral others. Its alerts may have
+    been sent, and only an incident with the same id can resolve them.
     """
     try:
         return _incident_row(name, opened_wall, resolved_wall, body)
@@ -139,7 +151,9 @@ _BY_NAME: dict[str, Callable[..., Row]] = {
     "cursors": _cursor_row,
     "meta": _meta_row,
 }
-"""Small tables with a name as their key -> function that returns the row to copy, or raises if it is damaged."""
+"""Small tables with a name as their key -> function that returns the row to copy, or raises if it is
+damaged.
+"""
 
 _BY_POSITION: dict[str, Callable[..., Row]] = {
     "transitions": _transition_row,
@@ -172,13 +186,14 @@ def copy_rows(
 ) -> int:
     """Copy the readable rows of a damaged journal into an empty one, newest first, until it has `bytes_max` or for COPY_S.
 
-    `old` is None if the journal cannot be read at all. `kept` are rows from the caller's memory, which are written too. `last`
-    has the highest position that each table has ever had, if known, so that none is used twice. Returns the number of
-    heartbeats, probes and transitions that were copied.
+    `old` is None if the journal cannot be read at all. `kept` are rows from the caller's memory, which are
+    written too. `last` has the highest position that each table has ever had, if known, so that none is used
+    twice. Returns the number of heartbeats, probes and transitions that were copied.
     """
     with new:
         for table, check in (_BY_NAME | {"incidents": _repaired_incident_row}).items():
-            # Closed heartbeats are deleted from `open`, so the caller's rows replace all that the old file has there.
+            # Closed heartbeats are deleted from `open`, so the caller's rows replace all that the old file
+            # has there.
             if old and not (table == "open" and table in kept):
                 _insert(new, table, _rows_by_name(old, table, check))
             _insert(new, table, kept.get(table, ()))
@@ -194,7 +209,10 @@ def copy_rows(
 
 
 def copy_sums(old: sqlite3.Connection, new: sqlite3.Connection) -> None:
-    """Copy the readable sums of a damaged database into a new one. If the disk is full, what is copied stays."""
+    """Copy the readable sums of a damaged database into a new one.
+
+    If the disk is full, what is copied stays.
+    """
     for table in ("sums", "probe_sums"):
         with suppress(sqlite3.DatabaseError):  # also if the format has no such table
             for (row,) in old.execute(f"SELECT rowid FROM {table} ORDER BY width_s DESC, begin_wall DESC"):
@@ -226,9 +244,9 @@ def _copy_by_position(
 def _chunks(
     old: sqlite3.Connection, table: str, check: Callable[..., Row], before: int
 ) -> Iterator[list[Row]]:
-    # Newest chunk first. SQLite cannot read beyond a damaged page, only start again below it. Where that page ends is
-    # unknown, so the steps grow by a sixteenth of the distance: few steps pass a large gap, and few good rows are lost
-    # behind it.
+    # Newest chunk first. SQLite cannot read beyond a damaged page, only start again below it. Where that page
+    # ends is unknown, so the steps grow by a sixteenth of the distance: few steps pass a large gap, and few
+    # good rows are lost behind it.
     gap_from = before
     while before > 1:
         rows, found, whole = _readable(
@@ -247,7 +265,8 @@ def _chunks(
 def _readable(
     old: sqlite3.Connection, selected: str, check: Callable[..., Row]
 ) -> tuple[list[Row], Any, bool]:
-    # Returns the sound rows up to the first damaged page, the key of the last row, and whether there was no such page.
+    # Returns the sound rows up to the first damaged page, the key of the last row, and whether there was no
+    # such page.
     rows: list[Row] = []
     found = None
     try:
@@ -300,7 +319,7 @@ def _size_bytes(database: sqlite3.Connection) -> int:
     return int(pages * page_bytes)
 
 
-# --- a damaged write-ahead log ---------------------------------------------------------------------------------------
+# --- a damaged write-ahead log ------------------------------------------------------------------------------
 
 
 def has_lost_transaction(log: bytes, valid_frames: int) -> bool:
@@ -308,8 +327,8 @@ def has_lost_transaction(log: bytes, valid_frames: int) -> bool:
 
     SQLite reads the log only up to the first damage, so it would ignore this transaction.
     """
-    # A kill leaves at most an incomplete transaction behind those frames, and frames of an earlier use of the log have
-    # another salt. The format: https://www.sqlite.org/fileformat2.html#walformat
+    # A kill leaves at most an incomplete transaction behind those frames, and frames of an earlier use of the
+    # log have another salt. The format: https://www.sqlite.org/fileformat2.html#walformat
     if len(log) < LOG_HEADER_BYTES:
         return False
     if log[:3] != b"\x37\x7f\x06":
@@ -323,13 +342,13 @@ def has_lost_transaction(log: bytes, valid_frames: int) -> bool:
     )
 
 
-# --- a damaged header ------------------------------------------------------------------------------------------------
+# --- a damaged header ---------------------------------------------------------------------------------------
 
 
 def is_remains_of_journal(first_page: bytes) -> bool:
     """Return True if a damaged file that begins with `first_page` was a journal, and not a file of another program."""
-    # The first page of a journal lists its tables in plain text. After a power failure, a file system may also leave
-    # zeros, or only the beginning of the page.
+    # The first page of a journal lists its tables in plain text. After a power failure, a file system may
+    # also leave zeros, or only the beginning of the page.
     if first_page.startswith(SQLITE_HEADER) and len(first_page) < min(
         PAGE_BYTES, int.from_bytes(first_page[16:18])
     ):
@@ -338,12 +357,13 @@ def is_remains_of_journal(first_page: bytes) -> bool:
 
 
 def open_with_new_header(damaged: Path, sound: Path, copy: Path) -> sqlite3.Connection | None:
-    """Repair a copy of the file `damaged` with the header of the intact journal `sound`. Return a connection to it, or None.
+    """Repair a copy of the file `damaged` with the header of the intact journal `sound`.
 
-    The copy is made at `copy`, and the caller deletes it. `damaged` stays unchanged.
+    Return a connection to it, or None. The copy is made at `copy`, and the caller deletes it. `damaged` stays
+    unchanged.
     """
-    # If the header is not enough, the whole first page is replaced: all journals of one format have their tables at the
-    # same pages.
+    # If the header is not enough, the whole first page is replaced: all journals of one format have their
+    # tables at the same pages.
     first_page = bytearray(sound.read_bytes()[:PAGE_BYTES])
     # Without a number of pages in the header, SQLite takes it from the file's size.
     first_page[28:32] = first_page[92:96] = bytes(4)

@@ -1,7 +1,8 @@
 """A small file beside the journal with the heartbeats that were sent since the last transaction.
 
-If the agent is killed, the next run must know which heartbeats were under way. A transaction for each of them would cost more than all
-other work of the journal. Appending a line to a file costs a quarter of it, and most heartbeats have a result before the next transaction.
+If the agent is killed, the next run must know which heartbeats were under way. A transaction for each of them
+would cost more than all other work of the journal. Appending a line to a file costs a quarter of it, and most
+heartbeats have a result before the next transaction.
 """
 
 import os

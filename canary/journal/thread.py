@@ -33,22 +33,31 @@ from canary.judge.batches import Completed
 from canary.supervision import current_supervisor, isolated, keep_running
 
 PRUNE_EVERY = 5_000
-"""Events between two checks of the journal's age and size. The first check follows the first event, because a run may be short."""
+"""Events between two checks of the journal's age and size.
+
+The first check follows the first event, because a run may be short.
+"""
 
 BATCH_MAX = 1_000
 """Events in one transaction, which then takes about 10 ms."""
 
 BACKLOG_MAX = 100_000
-"""Events kept in memory while the disk refuses them: a quarter of an hour at 100 events a second, about 200 MB."""
+"""Events kept in memory while the disk refuses them: a quarter of an hour at 100 events a second, about
+200 MB.
+"""
 
 WRITE_EVERY_S = 1.0
-"""Longest time that the results of heartbeats wait for others, because those of one transaction share its cost.
+"""Longest time that the results of heartbeats wait for others, because those of one transaction share its
+cost.
 
 If the agent is killed, the next run settles the heartbeats whose results were still waiting by lookups.
 """
 
 FAILURES_EVERY_S = 0.1
-"""The same for the results of heartbeats that did not arrive everywhere. A later lookup cannot find out all that they contain."""
+"""The same for the results of heartbeats that did not arrive everywhere.
+
+A later lookup cannot find out all that they contain.
+"""
 
 LOG_EVERY_S = 0.1
 """Shortest time between two entries of this thread in the log of sent heartbeats.
@@ -100,15 +109,17 @@ async def write_journal(
 ) -> AsyncIterator[Callable[[Event], None]]:
     """Run a thread that writes events to the journal, and yield a function that passes one event to it and never blocks.
 
-    Alarms and incidents are on disk within milliseconds, results of heartbeats and probes within `limits.write_every_s`. That a heartbeat
-    was sent is on disk within LOG_EVERY_S, in a file of its own. When the block ends, all passed events are written. Events are deleted
-    at the age `keep_s`, and the oldest ones when the journal exceeds `bytes_max`.
+    Alarms and incidents are on disk within milliseconds, results of heartbeats and probes within
+    `limits.write_every_s`. That a heartbeat was sent is on disk within LOG_EVERY_S, in a file of its own.
+    When the block ends, all passed events are written. Events are deleted at the age `keep_s`, and the oldest
+    ones when the journal exceeds `bytes_max`.
 
-    While the disk refuses writes, at most `limits.backlog_max` events wait in memory; the journal counts those that were discarded.
-    `say` gets one message when this begins and one when it ends, one about a file that was replaced, and at the end the number
-    of events that were not written.
+    While the disk refuses writes, at most `limits.backlog_max` events wait in memory; the journal counts
+    those that were discarded. `say` gets one message when this begins and one when it ends, one about a file
+    that was replaced, and at the end the number of events that were not written.
 
-    After a bug, the thread starts again with the events that wait. Outside `canary.supervision.supervising`, the bug is raised.
+    After a bug, the thread starts again with the events that wait. Outside `canary.supervision.supervising`,
+    the bug is raised.
     """
     writer = _WriterThread(journal, say, keep_s, bytes_max, limits)
     async with trio.open_nursery() as nursery:
@@ -120,9 +131,13 @@ async def write_journal(
 
 
 class _WriterThread:
-    """A thread that writes events to the journal. Other threads may call only `close` and the functions of `handlers`."""
+    """A thread that writes events to the journal.
 
-    # A thread is cheaper than a task that passes batches to a worker thread: waking it costs the event loop 5 us instead of 300 us.
+    Other threads may call only `close` and the functions of `handlers`.
+    """
+
+    # A thread is cheaper than a task that passes batches to a worker thread: waking it costs the event loop 5
+    # us instead of 300 us.
 
     def __init__(
         self,
@@ -144,9 +159,15 @@ class _WriterThread:
         """How often the first events of the backlog have caused a bug."""
         self._keep_s, self._bytes_max, self._limits = keep_s, bytes_max, limits
         self._queue: deque[Event | Completed] = deque()
-        """Events that the thread has not taken yet. Both ends of a `deque` can be used by two threads without a lock."""
+        """Events that the thread has not taken yet.
+
+        Both ends of a `deque` can be used by two threads without a lock.
+        """
         self._bell: SimpleQueue[None] = SimpleQueue()
-        """Gets an item when a heartbeat was sent or everything must be written. The results of heartbeats do not wake the thread."""
+        """Gets an item when a heartbeat was sent or everything must be written.
+
+        The results of heartbeats do not wake the thread.
+        """
         self._urgent = threading.Event()
         """Set when everything must be written at once."""
         self._closed = False
@@ -197,7 +218,10 @@ class _WriterThread:
         self._bell.put(None)
 
     async def run(self) -> None:
-        """Run the thread until `close` ends it. Cancellation does not interrupt it, so all queued events are written."""
+        """Run the thread until `close` ends it.
+
+        Cancellation does not interrupt it, so all queued events are written.
+        """
         with self._restarting:
             await keep_running(PART, self._run_thread)
         with trio.CancelScope(shield=True):
@@ -231,7 +255,8 @@ class _WriterThread:
         self._token.run_sync_soon(self._supervisor.record, part, bug)
 
     def _keep_writing(self) -> None:
-        # After `close`, what is still queued is written. If the disk refuses that, this ends after `last_attempts_s`.
+        # After `close`, what is still queued is written. If the disk refuses that, this ends after
+        # `last_attempts_s`.
         is_last = False
         if self._waiting or self._closed:  # after a bug, the call that had announced these events is used up
             self._urgent.set()
@@ -256,8 +281,8 @@ class _WriterThread:
         return False
 
     def _wait(self) -> bool:
-        # Returns True if it is time for a transaction, and False if there are only new heartbeats to log. While the disk refuses, this
-        # takes `retry_s`, which no event ends.
+        # Returns True if it is time for a transaction, and False if there are only new heartbeats to log.
+        # While the disk refuses, this takes `retry_s`, which no event ends.
         if self._refused:
             sleep(self._limits.retry_s)
             return True
@@ -335,7 +360,10 @@ class _WriterThread:
             self._waiting.popleft()
 
     def _write_singly(self, batch: list[Event | Completed]) -> None:
-        """Write the first events of the backlog one by one, and count those as lost that cause a bug. They would block all later ones."""
+        """Write the first events of the backlog one by one, and count those as lost that cause a bug.
+
+        They would block all later ones.
+        """
         for event in batch:
             try:
                 self._journal.append([event])

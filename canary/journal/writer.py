@@ -72,7 +72,8 @@ from canary.judge.incident.maintenance import CurrentMaintenance
 REPLACE_DAMAGED_EVERY_S = 600.0
 """Shortest time between two replacements of a damaged file.
 
-A disk that damages each new file would otherwise be filled with files set aside. Events wait in memory meanwhile.
+A disk that damages each new file would otherwise be filled with files set aside. Events wait in memory
+meanwhile.
 """
 
 QUIET_S = 2.0
@@ -98,9 +99,9 @@ PRUNED_AT_ONCE = 1_000
 class Journal(Follower):
     """Writes a journal. Create it with `open_journal`; only one process at a time can.
 
-    All methods block. If the file is damaged, deleted or replaced, the next call of `append`, `prune` or `maintain` creates a
-    new one with all rows that can still be read. Open incidents and heartbeats are always among them, because they are kept in
-    memory.
+    All methods block. If the file is damaged, deleted or replaced, the next call of `append`, `prune` or
+    `maintain` creates a new one with all rows that can still be read. Open incidents and heartbeats are
+    always among them, because they are kept in memory.
     """
 
     def __init__(self, database: JournalFile, wall_offset_s: float, slice_rows: int = SLICE_ROWS) -> None:
@@ -146,7 +147,10 @@ class Journal(Follower):
         self._sum_writer.reset()  # a note may be the plan of a new run
 
     def flush_sums(self) -> None:
-        """Store the sums of the latest minutes, because the run ends. If that fails, readers count their rows."""
+        """Store the sums of the latest minutes, because the run ends.
+
+        If that fails, readers count their rows.
+        """
         self._clock.store_soon()
         with suppress(JournalUnwritable, SumsFailed), self._transaction() as database:
             self._clock.update(database)
@@ -164,7 +168,10 @@ class Journal(Follower):
             raise
 
     def _despite_sums(self, work: Callable[[], T]) -> T:
-        """Return the result of `work`. If the sums fail in it, repeat it without them. See `canary.journal.sums.guard`."""
+        """Return the result of `work`.
+
+        If the sums fail in it, repeat it without them. See `canary.journal.sums.guard`.
+        """
         while True:
             try:
                 return work()
@@ -193,7 +200,10 @@ class Journal(Follower):
             self._file.reports.append(line)
 
     def take_bugs(self) -> list[tuple[str, Exception]]:
-        """Return each new bug in the sums once, with the name of its part. The journal has continued without these sums."""
+        """Return each new bug in the sums once, with the name of its part.
+
+        The journal has continued without these sums.
+        """
         bugs, self._bugs = self._bugs, []
         return bugs
 
@@ -205,8 +215,8 @@ class Journal(Follower):
     def begin_run(self, at: float, setup: Setup | None = None) -> None:
         """Store that a run begins at this monotonic time, so that readers know of a jump of the clock before its first event.
 
-        Without this call, the first event counts as the begin. If the disk refuses, the next transaction stores it. `setup` is kept for
-        the service levels.
+        Without this call, the first event counts as the begin. If the disk refuses, the next transaction
+        stores it. `setup` is kept for the service levels.
         """
         if setup is not None:
             self._unlogged_run = setup, self.on_wall(at)
@@ -214,9 +224,10 @@ class Journal(Follower):
         self.append_or_postpone([])
 
     def note_alive(self, at: float) -> None:
-        """Note that the agent still ran at this monotonic time. The next transaction stores that, unless a record shows it.
+        """Note that the agent still ran at this monotonic time.
 
-        An agent that receives nothing from other agents writes no record.
+        The next transaction stores that, unless a record shows it. An agent that receives nothing from other
+        agents writes no record.
         """
         if self.on_wall(at) > self._clock.now_wall + QUIET_S:
             self._clock.observe(self.on_wall(at))
@@ -225,15 +236,16 @@ class Journal(Follower):
     def maintain(self) -> None:
         """Replace the file if it is missing or damaged, and open it if the disk refused that before.
 
-        Call this every second, even if there is nothing to write. Raises JournalUnwritable if the disk refuses the write.
+        Call this every second, even if there is nothing to write. Raises JournalUnwritable if the disk
+        refuses the write.
         """
         self.append([])
 
     def append(self, events: Sequence[Event | Completed], lost: int = 0) -> None:
         """Write events in one transaction. Types that the journal does not store are ignored.
 
-        `lost` is the number of earlier events that the caller had to discard; the journal keeps the total. Raises
-        JournalUnwritable if the disk refuses the write.
+        `lost` is the number of earlier events that the caller had to discard; the journal keeps the total.
+        Raises JournalUnwritable if the disk refuses the write.
         """
         if events:
             times = [event.at for event in events]
@@ -244,8 +256,8 @@ class Journal(Follower):
     def log_sent(self, sent: Sequence[Sent | SentElsewhere]) -> bool:
         """Write to a small file that heartbeats were sent, in case the agent is killed before the next `append`.
 
-        This is much faster than `append`. Pass the same events to `append` later, or at once if the result is False: then the
-        file cannot be written. Any thread may call this.
+        This is much faster than `append`. Pass the same events to `append` later, or at once if the result is
+        False: then the file cannot be written. Any thread may call this.
         """
         lines = [SentLine(one.heartbeat, one.at, self._offset_s) for one in sent if not self.has_logged(one)]
         return not lines or self._log.append(lines)
@@ -281,7 +293,10 @@ class Journal(Follower):
 
     @property
     def postponed(self) -> Sequence[Event]:
-        """The events that the disk has refused so far, also those of the run before. Queries do not return them."""
+        """The events that the disk has refused so far, also those of the run before.
+
+        Queries do not return them.
+        """
         return self._postponed
 
     def reserve(self, waiting: Iterable[Event | Completed]) -> None:
@@ -292,8 +307,8 @@ class Journal(Follower):
         self._unwritten.replace(chain(self._postponed, waiting))
 
     def _append(self, events: Sequence[Event | Completed], lost: int) -> None:
-        # All rows are encoded before the transaction begins, and each table is written in one call. That costs half of writing
-        # event by event.
+        # All rows are encoded before the transaction begins, and each table is written in one call. That
+        # costs half of writing event by event.
         events = [*self._postponed, *events]
         closed = [event for event in events if type(event) is Completed or type(event) is Closed]
         marked = self._marks.observe(events)
@@ -397,8 +412,8 @@ class Journal(Follower):
     def read_sound(self, read: Callable[[], T], otherwise: T) -> T:
         """Return the result of `read`, which reads this journal. If it finds damage, replace the file first.
 
-        Returns `otherwise` if the disk refuses the new file. Opening the journal does not check the results of heartbeats,
-        because there may be millions.
+        Returns `otherwise` if the disk refuses the new file. Opening the journal does not check the results
+        of heartbeats, because there may be millions.
         """
         try:
             return self._on_sound_file(read)
@@ -436,7 +451,10 @@ class Journal(Follower):
         return sorted(left, key=attrgetter("sent_wall"))
 
     def set_aside_unsettled(self, heartbeats: Collection[HeartbeatId]) -> None:
-        """Move heartbeats from `unsettled` to a note, which keeps them for inspection. If the disk refuses, they stay unsettled."""
+        """Move heartbeats from `unsettled` to a note, which keeps them for inspection.
+
+        If the disk refuses, they stay unsettled.
+        """
         moved = [left.heartbeat for left in self.unsettled() if left.heartbeat.id in heartbeats]
         with suppress(JournalUnwritable):
             with self._transaction() as database:
@@ -447,12 +465,13 @@ class Journal(Follower):
     def prune(self, keep_since_wall: float, bytes_max: int) -> int:
         """Delete old rows, then the oldest ones until the file has `bytes_max`, and return how many were deleted.
 
-        Heartbeats, probes and transitions are old before `keep_since_wall`; sums and incidents stay for 13 months. To reduce the
-        size, heartbeats and probes without a failure are deleted first, then those with one, then transitions. `bytes_max` is
-        exceeded if the sums take more than half of it. The journal counts all deleted rows.
+        Heartbeats, probes and transitions are old before `keep_since_wall`; sums and incidents stay for 13
+        months. To reduce the size, heartbeats and probes without a failure are deleted first, then those with
+        one, then transitions. `bytes_max` is exceeded if the sums take more than half of it. The journal
+        counts all deleted rows.
 
-        A jump of the clock does not count for the age: `keep_since_wall` is a date on the present clock, and older rows are
-        kept as `ClockHistory` explains.
+        A jump of the clock does not count for the age: `keep_since_wall` is a date on the present clock, and
+        older rows are kept as `ClockHistory` explains.
 
         Raises JournalUnwritable if the disk refuses the write.
         """
@@ -478,11 +497,13 @@ class Journal(Follower):
     def _drop_old(self, table: str, history: ClockHistory, keep_s: float) -> int:
         """Delete the rows that are older than `keep_s`, and return their number."""
         limit, wall = history.age_limit(table, keep_s), WALLS[table]
-        # Dates have no index, so only the first rows are examined. Those that another clock has dated ahead would fill this window
-        # for years. They are passed over, and deleted together with the rows around them.
+        # Dates have no index, so only the first rows are examined. Those that another clock has dated ahead
+        # would fill this window for years. They are passed over, and deleted together with the rows around
+        # them.
         last_old = (
             f"SELECT max(position) FROM (SELECT position, {wall} AS wall FROM {table}"
-            f" WHERE position > ? AND position <= ? AND {wall} <= ? ORDER BY position LIMIT {PRUNED_AT_ONCE}) WHERE wall < ?"
+            f" WHERE position > ? AND position <= ? AND {wall} <= ? ORDER BY position LIMIT "
+            f"{PRUNED_AT_ONCE}) WHERE wall < ?"
         )
         window = limit.after, limit.last, limit.latest_wall, limit.before_wall
         is_old = (
@@ -626,17 +647,19 @@ def open_journal(
 ) -> Iterator[Journal]:
     """Open or create a journal for writing, and yield it.
 
-    A damaged file is renamed and its readable rows are copied into a new one; `Journal.take_reports` returns a line about that.
-    `wall_offset_s` is Unix time minus the agent's monotonic time. With `wait_for_disk`, a disk that cannot be written yet is
-    accepted: until it can, an existing journal is read as far as possible, and `append` raises JournalUnwritable. The
-    journal then also gets a reserve, see `canary.journal.resuming.reserve`.
-    `intervals` sets how often the file is checked, and `slice_rows` how many rows of an older format one transaction sums.
+    A damaged file is renamed and its readable rows are copied into a new one; `Journal.take_reports` returns
+    a line about that. `wall_offset_s` is Unix time minus the agent's monotonic time. With `wait_for_disk`, a
+    disk that cannot be written yet is accepted: until it can, an existing journal is read as far as possible,
+    and `append` raises JournalUnwritable. The journal then also gets a reserve, see
+    `canary.journal.resuming.reserve`. `intervals` sets how often the file is checked, and `slice_rows` how
+    many rows of an older format one transaction sums.
 
-    The other arguments are stored for readers: `agent` is the host name, `trace_view` a URL with the placeholder `{trace_id}`,
-    `trace_successes` the share of delivered heartbeats whose traces are exported, `notes` what `Follower.notes` returns, and
-    `instance_id` the agent's `service.instance.id`.
+    The other arguments are stored for readers: `agent` is the host name, `trace_view` a URL with the
+    placeholder `{trace_id}`, `trace_successes` the share of delivered heartbeats whose traces are exported,
+    `notes` what `Follower.notes` returns, and `instance_id` the agent's `service.instance.id`.
 
-    Raises JournalError if another agent writes the journal, or if the disk cannot be written and `wait_for_disk` is not set.
+    Raises JournalError if another agent writes the journal, or if the disk cannot be written and
+    `wait_for_disk` is not set.
     """
     meta = {"fleet": fleet, "agent": agent, "version": version, "trace_view": trace_view}
     meta |= {"trace_successes": str(trace_successes), "instance_id": instance_id}

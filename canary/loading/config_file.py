@@ -16,8 +16,9 @@ def load_config(
 ) -> Config:
     """Read a configuration file. Raises ConfigError if it is not valid.
 
-    `read_secret` returns the content of a secret file for its path as written; by default the path is relative to the
-    configuration's folder. Without `alerts`, the section `[alerts]` is ignored, so that its secrets need not be available.
+    `read_secret` returns the content of a secret file for its path as written; by default the path is
+    relative to the configuration's folder. Without `alerts`, the section `[alerts]` is ignored, so that its
+    secrets need not be available.
     """
     path = Path(config_path)
     text = read_config_text(path)
@@ -29,14 +30,16 @@ def load_config(
 
 
 def _warn_of_eavesdroppers(destination: Destination) -> None:
-    # Plain HTTP is usual inside a cluster for a collector (the example `http://collector:4318` of OpenTelemetry's
-    # `specification/protocol/exporter.md`) and for an Alertmanager (the default of `scheme` in Prometheus), but not with a token.
+    # Plain HTTP is usual inside a cluster for a collector (the example `http://collector:4318` of
+    # OpenTelemetry's `specification/protocol/exporter.md`) and for an Alertmanager (the default of `scheme`
+    # in Prometheus), but not with a token.
     if destination.kind == "alertmanager" and destination.secret is None:
         return
     urls = (url.reveal() for url in destination.urls)  # those of Apprise have schemes of their own
     if any(url.lower().startswith("http:") and not is_confidential(url) for url in urls):
         warn_once(
-            f"alerts.{destination.name}: its URL has no TLS, so an eavesdropper can read what is sent there; use https://"
+            f"alerts.{destination.name}: its URL has no TLS, "
+            "so an eavesdropper can read what is sent there; use https://"
         )
 
 

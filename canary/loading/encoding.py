@@ -16,9 +16,10 @@ PIPE_S = 10.0
 
 
 def file_reader(folder: Path) -> Callable[[str], str]:
-    """Return a function that reads a text file with `read_text`. Its argument is a path, relative to `folder`.
+    """Return a function that reads a text file with `read_text`.
 
-    The content of a pipe can be read only once, so the function returns the same text for it again.
+    Its argument is a path, relative to `folder`. The content of a pipe can be read only once, so the function
+    returns the same text for it again.
     """
     pipes: dict[str, str] = {}
 
@@ -36,8 +37,8 @@ def file_reader(folder: Path) -> Callable[[str], str]:
 def read_text(path: Path, *, pipe_s: float = PIPE_S) -> str:
     """Read and decode a text file or a pipe.
 
-    Raises OSError if it cannot be read, and ValueError if it is larger than 16 MB or no text. A pipe that is not closed
-    within `pipe_s` seconds is an OSError.
+    Raises OSError if it cannot be read, and ValueError if it is larger than 16 MB or no text. A pipe that is
+    not closed within `pipe_s` seconds is an OSError.
     """
     # Without O_NONBLOCK, opening a named pipe waits until it has a writer.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
@@ -60,8 +61,8 @@ def read_text(path: Path, *, pipe_s: float = PIPE_S) -> str:
 def decode(data: bytes) -> str:
     r"""Decode the content of a text file in UTF-8 or UTF-16, without its byte order mark and with `\n` line ends.
 
-    UTF-16 without a mark is recognised by its NUL bytes. Raises ValueError, with a text that says what to do, if the file
-    has another encoding.
+    UTF-16 without a mark is recognised by its NUL bytes. Raises ValueError, with a text that says what to do,
+    if the file has another encoding.
     """
     mark = next((mark for mark in _MARKS if data.startswith(mark)), b"")
     encoding = _MARKS.get(mark, "utf-8")

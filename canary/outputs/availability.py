@@ -18,7 +18,9 @@ RECENT_S = 10.0
 """Seconds over which the live screen and the live page measure the availability."""
 
 FAILED_MAX = 0.05
-"""A shard on which a larger share of the deliveries fails is not shown as healthy, even before its alarm is certain."""
+"""A shard on which a larger share of the deliveries fails is not shown as healthy, even before its alarm is
+certain.
+"""
 
 UNWATCHED_MAX = 0.25
 """The same for the share that is not watched. One short stall of the agent stays below it."""
@@ -44,7 +46,10 @@ class _RecentCounts:
 
 
 class RunningAvailability:
-    """Adds up the `Measured` events of a running agent. Counts are recent for `window_s` seconds, or two periods if that is longer."""
+    """Adds up the `Measured` events of a running agent.
+
+    Counts are recent for `window_s` seconds, or two periods if that is longer.
+    """
 
     def __init__(self, window_s: float = RECENT_S) -> None:
         self.window_s = self._shortest_s = window_s
@@ -136,7 +141,10 @@ def states_share(incidents: Iterable[Incident]) -> bool:
 
 
 def share_text(share: float | None) -> str:
-    """Return an availability in per cent, with decimals above 99 %: `83%`, `99.95%`. None becomes `unknown`."""
+    """Return an availability in per cent, with decimals above 99 %: `83%`, `99.95%`.
+
+    None becomes `unknown`.
+    """
     if share is None:
         return "unknown"
     if 0.99 < share < 1:
@@ -150,7 +158,10 @@ def unwatched_text(availability: Availability) -> str:
 
 
 def whole_numbers(availability: Availability) -> tuple[int, int]:
-    """Return how many deliveries failed and how many were due, rounded. A fraction of a failure counts as one."""
+    """Return how many deliveries failed and how many were due, rounded.
+
+    A fraction of a failure counts as one.
+    """
     failed = max(round(availability.failed), 1) if availability.failed > 0 else 0
     return failed, max(round(availability.due), failed)
 

@@ -1,8 +1,8 @@
 """Queues that hand over events in batches, for tasks that only read along: the views of a running agent.
 
-Waking a task for each event, or sending each one through a trio channel, costs more than judging it. Most events report that a
-message has arrived. A view that does not need them is a `SelectiveView`: putting them into a queue would cost as much as the rest
-of the agent.
+Waking a task for each event, or sending each one through a trio channel, costs more than judging it. Most
+events report that a message has arrived. A view that does not need them is a `SelectiveView`: putting them
+into a queue would cost as much as the rest of the agent.
 """
 
 from collections import deque
@@ -23,7 +23,8 @@ GATHERED_S = 0.05
 class Feed(Generic[T]):
     """An unbounded queue with one reader, which gets the items with `async for` until `close` is called.
 
-    A reader that only computes cannot fall behind. A reader that waits for anything else must limit what it stores itself.
+    A reader that only computes cannot fall behind. A reader that waits for anything else must limit what it
+    stores itself.
     """
 
     def __init__(self, gathered_s: float = GATHERED_S) -> None:
@@ -73,8 +74,8 @@ class SelectiveView:
         """Create a view that calls `read` with an async iterable of the selected events.
 
         `needs` maps each event type to a function that returns True for the events to read. With
-        `skips_successes`, events of deliveries that go well may be left out without that call, which saves much CPU time.
-        Events are collected for `gathered_s` seconds before `read` gets them.
+        `skips_successes`, events of deliveries that go well may be left out without that call, which saves
+        much CPU time. Events are collected for `gathered_s` seconds before `read` gets them.
         """
         self.gathered_s = gathered_s
         self._read = read

@@ -29,7 +29,10 @@ UNKNOWN_STATE = "unknown"
 STARTING = "starting"
 """Shown in place of `unknown` while a new agent waits for its first results. Programs still read that."""
 RECOVERING = "recovering"
-"""Shown in place of `page` and `ticket` once the failure has stopped. Programs still read those, because the incident is open."""
+"""Shown in place of `page` and `ticket` once the failure has stopped.
+
+Programs still read those, because the incident is open.
+"""
 
 FAILING_STATES = (SUSPECT, TICKET, PAGE)
 
@@ -63,7 +66,9 @@ class FunctionStatus(Struct, frozen=True):
     region: str
     """The region of its probers."""
     state: str
-    """`page` or `ticket` while an incident is open, `suspect` if a latest probe failed, `unknown` if one is missing, else `ok`."""
+    """`page` or `ticket` while an incident is open, `suspect` if a latest probe failed, `unknown` if one is
+    missing, else `ok`.
+    """
     text: str
     """The state as a sentence without an end."""
     nodes: dict[str, str] = {}
@@ -207,7 +212,8 @@ class LatestProbes:
 
     def observe(self, probed: Probed) -> None:
         users = [probed.sender.canary]
-        # A probe without a result disproves no earlier failure. It is stored under the prober alone, so that it replaces none.
+        # A probe without a result disproves no earlier failure. It is stored under the prober alone, so that
+        # it replaces none.
         if _has_result(probed):
             users += [seen.receiver.canary for seen in probed.observations]
         latest = self._latest[probed.shard, probed.function]
@@ -221,7 +227,8 @@ class LatestProbes:
     ) -> list[FunctionStatus]:
         """Return the state of each function at the monotonic time `now`, gravest first.
 
-        `incidents` are all open ones. `nodes` are those that canaries use now: of a shard whose nodes come and go, no other is named.
+        `incidents` are all open ones. `nodes` are those that canaries use now: of a shard whose nodes come
+        and go, no other is named.
         """
         statuses = []
         for group in self.groups:
@@ -243,7 +250,8 @@ class LatestProbes:
     def _current(self, group: ProbeGroup, now: float) -> list[Probed]:
         """Return the latest probes of a group that are recent enough to count, oldest first."""
         function = group.function
-        # The receivers may take turns, so a route has a result only once in as many periods as a team has members.
+        # The receivers may take turns, so a route has a result only once in as many periods as a team has
+        # members.
         since_at = now - TEAM_MAX * function.period_s - function.deadline_s
         latest = self._latest[group.shard, function.name].values()
         return sorted((probed for probed in latest if probed.at >= since_at), key=attrgetter("due_at"))
@@ -293,7 +301,10 @@ def _status(group: ProbeGroup, current: Sequence[Probed], incidents: Sequence[In
 def _node_states(
     checked: CheckedFunction, silent_nodes: Sequence[str], function_state: str
 ) -> dict[str, str]:
-    """Return `FunctionStatus.nodes`. As in a spot check, a node is not marked for failures that another node explains."""
+    """Return `FunctionStatus.nodes`.
+
+    As in a spot check, a node is not marked for failures that another node explains.
+    """
     states = dict.fromkeys(silent_nodes, UNKNOWN_STATE)
     for node, result in checked.nodes.items():
         if result is FunctionState.FAILED:

@@ -33,7 +33,10 @@ class Case:
 
 
 def junit_text(suite: str, cases: Sequence[Case], took_s: float) -> str:
-    """Return a test suite as JUnit XML. The first case must be the overall result; it alone gets the duration `took_s`."""
+    """Return a test suite as JUnit XML.
+
+    The first case must be the overall result; it alone gets the duration `took_s`.
+    """
     counts = {outcome: sum(case.outcome is outcome for case in cases) for outcome in CaseOutcome}
     root = Element(
         "testsuite",

@@ -68,10 +68,14 @@ from canary.outputs.sender_clocks import SenderClocks
 from canary.outputs.trend import RatioWindow
 
 HEARTBEATS_SHOWN = 5
-"""A cell shows the last heartbeats of each route: enough to average out a single loss, few enough to be current."""
+"""A cell shows the last heartbeats of each route: enough to average out a single loss, few enough to be
+current.
+"""
 HEARTBEATS_KNOWN = 64
-"""The most heartbeats of a route that are remembered while one of them is missing. A missing heartbeat is reported when it is overdue and
-again at its deadline. A suspect shard gets so many heartbeats that dozens of others are reported in between."""
+"""The most heartbeats of a route that are remembered while one of them is missing. A missing heartbeat is
+reported when it is overdue and again at its deadline. A suspect shard gets so many heartbeats that dozens of
+others are reported in between.
+"""
 REACH_S = 10.0
 """Seconds over which leaks are measured."""
 REACH_STEP_S = 0.5
@@ -81,9 +85,14 @@ TREND_S = 600.0
 TREND_STEP_S = 10.0
 """One bar of a trend stands for this many seconds."""
 FORGOTTEN_S = 120.0
-"""A route without a heartbeat for this many seconds is removed from the matrix, unless one of its nodes is down."""
+"""A route without a heartbeat for this many seconds is removed from the matrix, unless one of its nodes is
+down.
+"""
 NODE_KEPT_S = 3600.0
-"""The build of a node that serves no canary is forgotten after this time. A deploy may give every node a new name."""
+"""The build of a node that serves no canary is forgotten after this time.
+
+A deploy may give every node a new name.
+"""
 STARTING_S = 30.0
 """For this long after the first event, a result that is still missing is no sign of trouble."""
 RESENT_S = 60.0
@@ -104,7 +113,10 @@ def _recent() -> RatioWindow:
 
 @dataclass(slots=True)
 class _RouteHistory:
-    """Whether each of the last heartbeats on one route arrived in time. A canary that changes its node gets a new history."""
+    """Whether each of the last heartbeats on one route arrived in time.
+
+    A canary that changes its node gets a new history.
+    """
 
     sender_node: str
     receiver_node: str
@@ -118,7 +130,10 @@ class _RouteHistory:
     own_latencies: RouteLatencies = field(default_factory=RouteLatencies, compare=False)
     at: float = 0.0
     streak: int = 0
-    """The number of messages that arrived after those in `_arrived`. Their results are final, so they need no ids."""
+    """The number of messages that arrived after those in `_arrived`.
+
+    Their results are final, so they need no ids.
+    """
     late: Settled | None = None
     """The last arrival after the deadline."""
     _arrived: dict[object, bool] = field(default_factory=dict)
@@ -191,7 +206,10 @@ def _median_s(latencies_s: list[float]) -> float | None:
 
 @dataclass(slots=True)
 class LiveState:
-    """The current state of all shards, such as latencies and open incidents. Pass every event to `observe`, in order."""
+    """The current state of all shards, such as latencies and open incidents.
+
+    Pass every event to `observe`, in order.
+    """
 
     fleet: str
     wall_offset_s: float
@@ -218,12 +236,15 @@ class LiveState:
     latencies: dict[tuple[str, bool], "array[float]"] = field(default_factory=dict)
     """Recent latencies in seconds, by shard and by whether sender and receiver are in the same region."""
     reach_trends: dict[str, RatioWindow] = field(default_factory=dict)
-    """By shard, the deliveries of the last ten minutes that arrived in time and those that were due, in thousandths."""
+    """By shard, the deliveries of the last ten minutes that arrived in time and those that were due, in
+    thousandths.
+    """
     latency_trends: dict[tuple[str, bool], RatioWindow] = field(default_factory=dict)
     """The sum of the latencies and their number, by the same keys as `latencies`."""
     latency_errors: dict[str, float | None] = field(default_factory=dict)
-    """The largest error of the latencies in seconds, by shard, if its senders run in other agents: two machines have two clocks.
-    None: unknown. The latencies of this shard then count from the fastest delivery."""
+    """The largest error of the latencies in seconds, by shard, if its senders run in other agents: two
+    machines have two clocks. None: unknown. The latencies of this shard then count from the fastest delivery.
+    """
     blind: Blind | None = None
     """The event that reported this agent as blind; None while it can judge."""
     maintenance: CurrentMaintenance = field(default_factory=CurrentMaintenance)
@@ -262,7 +283,9 @@ class LiveState:
     _node_seen_at: dict[str, float] = field(default_factory=dict)
     """When each node of `builds` was last named."""
     _tracks_max: int = 100
-    """When there are more tracks than this, the forgotten ones are removed, so that new nodes do not fill the memory."""
+    """When there are more tracks than this, the forgotten ones are removed, so that new nodes do not fill the
+    memory.
+    """
 
     def observe(self, event: Event) -> None:
         if event.at > self.now:
@@ -364,7 +387,10 @@ class LiveState:
         return sorted(self.incidents.values(), key=lambda one: (one.is_ticket, one.function != TEXT))
 
     def nodes_down(self) -> list[str]:
-        """Return the nodes with which no canary has a session, sorted. A blind agent cannot know that, and returns none."""
+        """Return the nodes with which no canary has a session, sorted.
+
+        A blind agent cannot know that, and returns none.
+        """
         if self.blind is not None:
             return []
         nodes = {node for canary, node in self.last_nodes.items() if self._is_node_to_blame.get(canary)}
@@ -395,8 +421,8 @@ class LiveState:
     def rates(self) -> dict[MatrixPlace, Rate | None]:
         """Return the number of missing heartbeats and of all heartbeats, for each pair of accepting and delivering node.
 
-        Only the last five heartbeats of each route are included. The value is None if the senders or the receivers have no
-        session, or if their last result is stale.
+        Only the last five heartbeats of each route are included. The value is None if the senders or the
+        receivers have no session, or if their last result is stale.
         """
         return {cell: _rate(tracks) for cell, tracks in self._current_tracks().items()}
 

@@ -1,7 +1,7 @@
 """Collects the metrics of a running agent, serves them and the live page over HTTP, and pushes them to a collector.
 
-Besides the agent's events it measures how late the event loop wakes, the backlog of the journal's readers, and the
-CPU time and memory of the process.
+Besides the agent's events it measures how late the event loop wakes, the backlog of the journal's readers,
+and the CPU time and memory of the process.
 """
 
 import gc
@@ -63,8 +63,8 @@ JOURNAL_CHECK_S = 5.0
 class PushConfig:
     """The OTLP collector to which metrics are pushed, and the interval in seconds.
 
-    `endpoint` is the collector's base URL; None takes it from the variables OTEL_EXPORTER_OTLP_*. `protocol` is
-    `http/protobuf` or `grpc`.
+    `endpoint` is the collector's base URL; None takes it from the variables OTEL_EXPORTER_OTLP_*. `protocol`
+    is `http/protobuf` or `grpc`.
     """
 
     endpoint: str | None
@@ -91,7 +91,10 @@ class MonitorConfig:
     """The address of the HTTP endpoints, as in `[metrics] listen`; empty: none."""
     push: PushConfig | None = None
     successes: float | None = None
-    """The share of delivered heartbeats whose traces are exported, as in `[traces] successes`. None: no traces are exported."""
+    """The share of delivered heartbeats whose traces are exported, as in `[traces] successes`.
+
+    None: no traces are exported.
+    """
     web_config: Path | None = None
     """The web configuration file, as in `[metrics] web_config_file`."""
     trace_view: Callable[[], str] = str
@@ -137,8 +140,8 @@ class MonitorConfig:
 async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], None]]:
     """Publish the agent's metrics while the `with` block runs.
 
-    Yields a function that must be called with every event. Raises EndpointError if the agent cannot listen at the configured
-    address, or if the web configuration file is invalid.
+    Yields a function that must be called with every event. Raises EndpointError if the agent cannot listen at
+    the configured address, or if the web configuration file is invalid.
     """
     try:
         access = WebAccess(monitor.web_config if monitor.listen else None, monitor.say)
@@ -312,7 +315,8 @@ class _Measuring:
 def _add(handlers: EventHandlers, events: Iterable[type[Any]], observe: Callable[[Any], None]) -> None:
     """Register the function `observe` in `handlers` for each event type in `events`.
 
-    `handlers` maps event types to functions. If a type has a function already, both are called, `observe` last.
+    `handlers` maps event types to functions. If a type has a function already, both are called, `observe`
+    last.
     """
 
     def both(event: Any, first: Callable[[Any], None]) -> None:

@@ -44,7 +44,10 @@ C = TypeVar("C", bound=MatrixCell)
 
 
 class MatrixRow(NamedTuple, Generic[C]):
-    """The node that accepted, and a cell for each node that delivered. A cell is None if no heartbeat went between the two."""
+    """The node that accepted, and a cell for each node that delivered.
+
+    A cell is None if no heartbeat went between the two.
+    """
 
     node: str
     build: str

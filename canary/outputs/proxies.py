@@ -1,6 +1,7 @@
 """The forward proxies through which alerts, traces and metrics are sent.
 
-The environment variables HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY select them, by the rule in `canary.config.proxies`.
+The environment variables HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY select them, by the rule in
+`canary.config.proxies`.
 """
 
 import ssl
@@ -30,7 +31,10 @@ def with_proxy(reason: str, proxy: Proxy | None) -> str:
 
 
 def httpx_proxy(proxy: Proxy | None, tls: ssl.SSLContext | None) -> httpx.Proxy | None:
-    """Convert a forward proxy to its httpx form. `tls` is for the connection to an `https` proxy; None means the defaults."""
+    """Convert a forward proxy to its httpx form.
+
+    `tls` is for the connection to an `https` proxy; None means the defaults.
+    """
     if proxy is None:
         return None
     credentials = None if proxy.user is None else (proxy.user, proxy.password)
@@ -41,8 +45,8 @@ def httpx_proxy(proxy: Proxy | None, tls: ssl.SSLContext | None) -> httpx.Proxy 
 def grpc_proxy_options(url: str) -> list[tuple[str, str | int]]:
     """Return the options that make a gRPC channel to `url` use the forward proxy from the environment variables.
 
-    If these variables select no proxy for the URL, the options make the channel connect directly. Raises UnusableProxy
-    if the proxy is not an `http` proxy, because gRPC supports no other type.
+    If these variables select no proxy for the URL, the options make the channel connect directly. Raises
+    UnusableProxy if the proxy is not an `http` proxy, because gRPC supports no other type.
     """
     variables = getproxies()
     if "grpc" in variables:  # gRPC's own variable `grpc_proxy`, which gRPC reads itself

@@ -35,7 +35,10 @@ REGION_RELATIONS = {"no": "in other regions", "yes": "in the sender's region"}
 
 
 def channel_words(value: str) -> str:
-    """Describe a condition on the channel: `in channel a`, or `in channels a, b and c`. Commas separate the names in `value`."""
+    """Describe a condition on the channel: `in channel a`, or `in channels a, b and c`.
+
+    Commas separate the names in `value`.
+    """
     names = value.split(",")
     noun = "channel" if len(names) == 1 else "channels"
     return f"in {noun} {short_list_text(names, CHANNELS_NAMED)}"
@@ -52,7 +55,7 @@ def property_words(conjunction: Conjunction) -> tuple[str, ...]:
     return tuple(words)
 
 
-# --- the exact terms -----------------------------------------------------------------------------------------------
+# --- the exact terms ----------------------------------------------------------------------------------------
 
 NOUNS = {Aspect.SESSION: "sessions", Aspect.CONNECT: "new sessions", Aspect.READ: "reads"}
 """What fails, for the aspects whose trials are not messages."""
@@ -60,7 +63,10 @@ NOUNS = {Aspect.SESSION: "sessions", Aspect.CONNECT: "new sessions", Aspect.READ
 
 class _Phrase(NamedTuple):
     verb: str
-    """The verb that the words follow: `accepted` in `accepted on node a`. If it is empty, they follow the noun."""
+    """The verb that the words follow: `accepted` in `accepted on node a`.
+
+    If it is empty, they follow the noun.
+    """
     words: str
     """`{}` stands for the value of the condition."""
 
@@ -126,7 +132,8 @@ def exact_words(conjunction: Conjunction, kind: Kind, noun: str) -> str:
     if not conjunction:
         return f"all {noun}"
     phrases = _UNMEASURED if kind is Kind.UNMEASURED else _PHRASES[ASPECTS[kind]]
-    # A relation describes the end that no other condition names: `received on another node`, or `accepted on another node`.
+    # A relation describes the end that no other condition names: `received on another node`, or
+    # `accepted on another node`.
     named_ends = {key.partition(".")[0] for key, _ in conjunction}
     other_end = "sender" if "receiver" in named_ends and "sender" not in named_ends else "receiver"
 

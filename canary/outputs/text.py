@@ -1,6 +1,7 @@
 """Puts scopes, rates and times into words that all outputs share, and makes text from outside harmless.
 
-These are the statistics of an incident; `briefing/` has the words that people read first. All functions are pure: they return text and write it nowhere.
+These are the statistics of an incident; `briefing/` has the words that people read first. All functions are
+pure: they return text and write it nowhere.
 """
 
 import json
@@ -78,8 +79,8 @@ def kinds_text(kinds: Sequence[Kind]) -> str:
 def extra_clauses(incident: Incident) -> list[str]:
     """Return additional facts about an incident as short texts, such as `also late` or `the reason given: "timeout"`.
 
-    They are the less severe kinds of failure, the error message of the chat server, and the maintenance during which
-    the incident occurred. The list may be empty.
+    They are the less severe kinds of failure, the error message of the chat server, and the maintenance
+    during which the incident occurred. The list may be empty.
     """
     clauses = []
     if incident.also:
@@ -92,7 +93,10 @@ def extra_clauses(incident: Incident) -> list[str]:
 
 
 QUOTED_MAX = 100
-"""The most letters of a quotation. A shard may answer with a whole error page, and the line has more to say."""
+"""The most letters of a quotation.
+
+A shard may answer with a whole error page, and the line has more to say.
+"""
 
 
 def quoted(text: str, length: int = QUOTED_MAX) -> str:
@@ -114,8 +118,8 @@ def same_line(text: str) -> str:
 def printable(text: str) -> str:
     """Replace every character that is not printable by a space, except line feeds.
 
-    These are control characters, other line ends and marks that reverse the direction of text, upon which a terminal, a web
-    page or a parser could act, and lone surrogates, which no file can hold.
+    These are control characters, other line ends and marks that reverse the direction of text, upon which a
+    terminal, a web page or a parser could act, and lone surrogates, which no file can hold.
     """
     if text.isprintable():
         return text
@@ -125,7 +129,8 @@ def printable(text: str) -> str:
 def json_text(value: Any) -> str:
     r"""Return a value as JSON with only printable characters, so that no terminal or line reader acts upon any.
 
-    The other characters are written as escapes such as `\u009b`. A lone surrogate, which JSON cannot hold, becomes `?`.
+    The other characters are written as escapes such as `\u009b`. A lone surrogate, which JSON cannot hold,
+    becomes `?`.
     """
     try:
         text = msgspec.json.encode(value).decode()
@@ -136,14 +141,14 @@ def json_text(value: Any) -> str:
     return "".join(letter if letter.isprintable() else json.dumps(letter)[1:-1] for letter in text)
 
 
-# --- where ---------------------------------------------------------------------------------------------------------
+# --- where --------------------------------------------------------------------------------------------------
 
 
 def conjunction_text(conjunction: Conjunction, kind: Kind, function: str = TEXT) -> str:
     """Describe in words which messages a failure affects, or which sessions if `kind` concerns connections.
 
-    Example: the conditions `sender.build=b7` and `same_node=no` become `messages accepted on build b7 and received on another
-    node`. For another `function` than text, the noun is such as `probes of typing`.
+    Example: the conditions `sender.build=b7` and `same_node=no` become `messages accepted on build b7 and
+    received on another node`. For another `function` than text, the noun is such as `probes of typing`.
     """
     noun = NOUNS.get(ASPECTS[kind], "messages") if function == TEXT else f"probes of {function}"
     return one_line(exact_words(conjunction, kind, noun))
@@ -227,8 +232,8 @@ DAY_S = 86400.0
 def time_text(wall: float, lasted_s: float) -> str:
     """Return a Unix time as `11:28:03 UTC`, or with the date: `2020-12-09 11:28:03 UTC`.
 
-    The date is included if `lasted_s` is a day or more. `lasted_s` is the length in seconds of the period, such as an
-    incident, to which the time belongs.
+    The date is included if `lasted_s` is a day or more. `lasted_s` is the length in seconds of the period,
+    such as an incident, to which the time belongs.
     """
     return moment_text(wall) if round(lasted_s) >= DAY_S else clock_text(wall)
 
@@ -256,8 +261,8 @@ def duration_text(seconds: float) -> str:
 def latency_error_text(median_s: float, error_s: float | None) -> str:
     """Return what follows latencies between two machines, such as ` ±40 ms`, because their clocks may differ.
 
-    The result is empty if the error is below a tenth of `median_s`, the median latency. If the largest error `error_s`
-    is None, the clocks cannot be compared, and the latencies count from the fastest delivery.
+    The result is empty if the error is below a tenth of `median_s`, the median latency. If the largest error
+    `error_s` is None, the clocks cannot be compared, and the latencies count from the fastest delivery.
     """
     if error_s is None:
         return " above the fastest"
@@ -300,8 +305,8 @@ def seen_from_text(incident: Incident, agent: str) -> str:
 def trace_text(heartbeat: HeartbeatId, view: str, command: str = "canary trace") -> str:
     """Return a line with the URL of a trace and the id of its heartbeat.
 
-    `view` is the URL of the page that shows a trace, with `{trace_id}` in place of the id. If it is empty, the line has the
-    command that shows the trace instead: `command` and the id of the heartbeat.
+    `view` is the URL of the page that shows a trace, with `{trace_id}` in place of the id. If it is empty,
+    the line has the command that shows the trace instead: `command` and the id of the heartbeat.
     """
     url = trace_url(view, heartbeat)
     return f"trace {url}  {heartbeat}" if url else f"its trace: {command} {heartbeat}"
@@ -334,8 +339,9 @@ def audit_lines(incident: Incident) -> list[str]:
 def scope_lines(scope: Scope, kind: Kind, function: str = TEXT) -> list[str]:
     """Return lines that describe where a failure occurs, such as `messages accepted on node a`.
 
-    Different conditions can fit the same messages, for example if only one node runs a certain build. Then the likeliest comes
-    first, and each of the others begins with `or`. If there are many, the last line only counts them.
+    Different conditions can fit the same messages, for example if only one node runs a certain build. Then
+    the likeliest comes first, and each of the others begins with `or`. If there are many, the last line only
+    counts them.
     """
     return [line for rule in scope.rules for line in _rule_lines(rule, kind, function)] or [
         "no place found yet"

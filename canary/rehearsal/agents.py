@@ -1,7 +1,7 @@
 """Plays a scenario with one agent process for each region, as in production, and scores what they reported together.
 
-Each agent judges the deliveries to its own region. The score counts the deliveries of all agents, and also tests what each of them
-reported alone.
+Each agent judges the deliveries to its own region. The score counts the deliveries of all agents, and also
+tests what each of them reported alone.
 """
 
 import subprocess
@@ -25,15 +25,23 @@ from canary.rehearsal.score import Score, make_score
 from canary.rehearsal.truth import GroundTruth
 
 JUDGES_WITHIN_S = 60.0
-"""Maximum time for all agents to start and to judge a first heartbeat. On two idle cores it takes three seconds."""
+"""Maximum time for all agents to start and to judge a first heartbeat.
+
+On two idle cores it takes three seconds.
+"""
 
 ENDS_WITHIN_S = 60.0
-"""Time for an agent to end after SIGTERM, before it is killed. It waits for the verdicts on its last heartbeats."""
+"""Time for an agent to end after SIGTERM, before it is killed.
+
+It waits for the verdicts on its last heartbeats.
+"""
 
 SECOND_SIGNAL_AFTER_S = 0.5
 
 FORGOTTEN_AFTER_S = 600.0
-"""An agent ends by itself so long after the scenario, because no signal stops it if the rehearsal is killed."""
+"""An agent ends by itself so long after the scenario, because no signal stops it if the rehearsal is
+killed.
+"""
 
 
 class AgentFailed(UserError):
@@ -72,8 +80,8 @@ async def play_with_agents(
 ) -> None:
     """Run an agent process for each region while `play` runs, which takes `lasts_s` seconds.
 
-    `play` is called as soon as every agent has stored the result of a heartbeat. Raises AgentFailed if an agent does not start
-    or ends too early.
+    `play` is called as soon as every agent has stored the result of a heartbeat. Raises AgentFailed if an
+    agent does not start or ends too early.
 
     Args:
         config: the configuration file of the agents.
@@ -126,7 +134,8 @@ async def _agents(
 
 
 async def _stop(processes: Sequence[trio.Process], waits: bool) -> None:
-    # With `waits`, the agents may wait for the verdicts on their last heartbeats. Without it, a second signal ends them at once.
+    # With `waits`, the agents may wait for the verdicts on their last heartbeats. Without it, a second signal
+    # ends them at once.
     for process in processes:
         process.terminate()
     if not waits:
@@ -168,7 +177,7 @@ def _has_judged(journal: Path) -> bool:
         return follower.last_heartbeat() > 0
 
 
-# --- the score -------------------------------------------------------------------------------------------------------
+# --- the score ----------------------------------------------------------------------------------------------
 
 
 def score_agents(
@@ -181,7 +190,8 @@ def score_agents(
 ) -> Score:
     """Compare the journals of all regions' agents with what the cluster really did in a rehearsal.
 
-    The score is that of all agents together. Its failures include those of each agent alone. `seed` is only copied to it.
+    The score is that of all agents together. Its failures include those of each agent alone. `seed` is only
+    copied to it.
     """
     shards = [shard.name for shard in plan.config.shards]
 

@@ -1,7 +1,7 @@
 """Reads the fault catalogue, a TOML file: how each fault is injected, and how the fleet is expected to report it.
 
-This module only parses; `play_catalogue.py` plays the faults. The file has no steps that undo a fault, because a deploy is always
-rolled back and a fault from outside is always healed.
+This module only parses; `play_catalogue.py` plays the faults. The file has no steps that undo a fault,
+because a deploy is always rolled back and a fault from outside is always healed.
 """
 
 import tomllib
@@ -87,7 +87,10 @@ class _CatalogueText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """The agent's time settings in a rehearsal, in seconds. The limits in the catalogue are valid only with these values."""
+    """The agent's time settings in a rehearsal, in seconds.
+
+    The limits in the catalogue are valid only with these values.
+    """
 
     period_s: float
     deadline_s: float
@@ -131,8 +134,8 @@ class InjectedFault:
     counts_from: str
     """Defines the first effect, by the cluster's log.
 
-    `start`: the first node is ready with the build, or the fault from outside begins. `withheld`: the first delivery that is
-    withheld after that.
+    `start`: the first node is ready with the build, or the fault from outside begins. `withheld`: the first
+    delivery that is withheld after that.
     """
     until: str
     """End of the play: `said`, when the fault is reported; `over`, when its incident is resolved."""
@@ -141,7 +144,10 @@ class InjectedFault:
     users: int = 0
     """The key `users` of each shard. 0: none."""
     causes: FailureKind | None = None
-    """The failures in the cluster's log from the first to the last of which it lasts. None: every message meets it."""
+    """The failures in the cluster's log from the first to the last of which it lasts.
+
+    None: every message meets it.
+    """
     shows_after_s: float = 0.0
     """No client can notice the fault for so long, so the reported duration may leave this time out."""
 

@@ -1,7 +1,7 @@
 """Runs the local test cluster as a subprocess and controls it through its command line.
 
-This module shares no code with the package `cluster`. It depends only on the JSON lines that the cluster prints, so that a mistake
-in one of the two cannot hide in the other.
+This module shares no code with the package `cluster`. It depends only on the JSON lines that the cluster
+prints, so that a mistake in one of the two cannot hide in the other.
 """
 
 import json
@@ -30,7 +30,10 @@ DOWN_WITHIN_S = 15.0
 
 
 class ClusterError(UserError):
-    """The cluster did not start, or a command to it failed. The message contains the last line that the cluster printed."""
+    """The cluster did not start, or a command to it failed.
+
+    The message contains the last line that the cluster printed.
+    """
 
 
 class _ClusterNode(msgspec.Struct):
@@ -55,7 +58,10 @@ class _Ready(msgspec.Struct):
 
 
 class ClusterEvent(msgspec.Struct):
-    """One line of JSON that a command to the test cluster prints. `event` decides which other fields are set."""
+    """One line of JSON that a command to the test cluster prints.
+
+    `event` decides which other fields are set.
+    """
 
     event: str
     node: str = ""
@@ -69,7 +75,10 @@ class ClusterEvent(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True)
 class RunningCluster:
-    """A running cluster on this machine. Send it commands with `order`, and monitor it with the configuration from `fit`."""
+    """A running cluster on this machine.
+
+    Send it commands with `order`, and monitor it with the configuration from `fit`.
+    """
 
     ready: _Ready
     state: Path
@@ -77,7 +86,10 @@ class RunningCluster:
     """Directory of the delivery logs."""
 
     def fit(self, config: Config) -> Config:
-        """Return a copy of `config` whose canaries connect to this cluster. Its times and alarm budgets stay the same."""
+        """Return a copy of `config` whose canaries connect to this cluster.
+
+        Its times and alarm budgets stay the same.
+        """
         secret = Secret(Path(self.ready.secret_file).read_text().strip())
         shards = tuple(
             Shard(
@@ -127,14 +139,16 @@ class RunningCluster:
     ) -> list[ClusterEvent]:
         """Run a command of the cluster, such as `order("fault", "kill", "us-east-1")`, and return the events that it printed.
 
-        `observe` is called with each event as soon as it is printed. Raises ClusterError if the exit code is not in `codes`.
+        `observe` is called with each event as soon as it is printed. Raises ClusterError if the exit code is
+        not in `codes`.
         """
         events: list[ClusterEvent] = []
         last, rest = b"", b""
         command = _command(*words, "--state", str(self.state), "--json")
         with TemporaryFile() as errors:
             async with trio.open_nursery() as nursery:
-                # In a session of its own, so that Ctrl-C reaches only this process, which then ends the command.
+                # In a session of its own, so that Ctrl-C reaches only this process, which then ends the
+                # command.
                 run = partial(
                     trio.run_process,
                     command,
@@ -160,13 +174,15 @@ class RunningCluster:
 async def cluster_running(
     shape: ClusterShape, work: Path, options: tuple[str, ...]
 ) -> AsyncIterator[RunningCluster]:
-    """Start a cluster, yield it, and stop it after the `with` block. Raises ClusterError if it does not start.
+    """Start a cluster, yield it, and stop it after the `with` block.
 
-    `work` is the directory for its state and its delivery logs. `options` are further arguments for `python -m cluster up`.
+    Raises ClusterError if it does not start. `work` is the directory for its state and its delivery logs.
+    `options` are further arguments for `python -m cluster up`.
     """
     state, log = work / "cluster", work / "deliveries"
     words = ["up", "--regions", ",".join(shape.regions), "--nodes", str(shape.nodes), "--build", shape.build]
-    # --until-eof stops the cluster when our end of its standard input closes, so it stops even if this process is killed.
+    # --until-eof stops the cluster when our end of its standard input closes, so it stops even if this
+    # process is killed.
     command = _command(*words, "--state", str(state), "--log", str(log), *options, "--until-eof", "--json")
     errors = (work / "cluster-errors.txt").open("w+b")
     with errors:
@@ -183,7 +199,8 @@ async def cluster_running(
 async def _wait_ready(process: trio.Process, errors: Path) -> _Ready:
     """Wait until the test cluster prints that it is ready, and return that line.
 
-    `errors` is the file with its standard error. Raises ClusterError if the cluster ends or is not ready within 60 s.
+    `errors` is the file with its standard error. Raises ClusterError if the cluster ends or is not ready
+    within 60 s.
     """
     assert process.stdout is not None
     output = b""
@@ -213,7 +230,10 @@ async def _stop(process: trio.Process) -> None:
 
 
 def _section(name: str, record: Heartbeats | Detection | OwnHealth | Traces) -> Iterator[str]:
-    """Yield the lines of a section of the configuration file. Fields whose names end in `_s` are durations, and empty ones are left out."""
+    """Yield the lines of a section of the configuration file.
+
+    Fields whose names end in `_s` are durations, and empty ones are left out.
+    """
     yield f"[{name}]"
     for field in fields(record):
         value = getattr(record, field.name)

@@ -1,7 +1,8 @@
 """Scores the plays of the fault catalogue, and counts them in a confusion matrix: injected faults against reported ones.
 
-This module is pure: the fleet's reports and the cluster's own log go in, scores come out. A page is false if its incident opens
-while no fault is active (before the first effect of the fault, or after its healing), or on a shard that the fault does not touch.
+This module is pure: the fleet's reports and the cluster's own log go in, scores come out. A page is false if
+its incident opens while no fault is active (before the first effect of the fault, or after its healing), or
+on a shard that the fault does not touch.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,8 +19,8 @@ from canary.rehearsal.truth import GroundTruth
 RESOLVED_WITHIN_S = 300.0
 """Maximum time from healing to the resolved incident.
 
-To refute a loss of 5 % takes 550 delivered messages, which is three minutes on a shard with three senders. It can take longer if
-the measured loss was by chance below the true one.
+To refute a loss of 5 % takes 550 delivered messages, which is three minutes on a shard with three senders. It
+can take longer if the measured loss was by chance below the true one.
 """
 
 NOTHING = "nothing"
@@ -56,8 +57,8 @@ class PlayRecord:
 class FaultScore(msgspec.Struct, frozen=True):
     """The result of a test with one injected fault: what the agent reported, and what was expected.
 
-    Fields that end in `_after_s` are seconds since the fault's first effect, except `resolved_after_s`, which counts from the
-    end of the fault.
+    Fields that end in `_after_s` are seconds since the fault's first effect, except `resolved_after_s`, which
+    counts from the end of the fault.
     """
 
     fault: str
@@ -83,13 +84,22 @@ class FaultScore(msgspec.Struct, frozen=True):
     failures: list[str]
     """What was not as expected, one sentence each."""
     inconclusive: str = ""
-    """Why the failures say nothing about canary: this machine was too busy. Empty if it was not, or if nothing failed."""
+    """Why the failures say nothing about canary: this machine was too busy.
+
+    Empty if it was not, or if nothing failed.
+    """
     beside: list[str] = []
     """Kinds of the further incidents that were open at the same time."""
     duration_s: float | None = None
-    """The reported time from the first failure to the last. None if the play did not wait for the resolution."""
+    """The reported time from the first failure to the last.
+
+    None if the play did not wait for the resolution.
+    """
     true_duration_s: tuple[float, float] | None = None
-    """The shortest and the longest time that the fault can have lasted, by the cluster's log. `duration_s` may be two periods outside."""
+    """The shortest and the longest time that the fault can have lasted, by the cluster's log.
+
+    `duration_s` may be two periods outside.
+    """
 
     @property
     def ok(self) -> bool:
@@ -106,8 +116,9 @@ class CatalogueScore(msgspec.Struct, frozen=True):
     took_s: float
     plays: list[FaultScore]
     matrix: dict[str, dict[str, int]]
-    """Injected kind -> reported kind -> number of plays. The row `healthy` counts false pages by kind, and as `nothing` the plays
-    without one."""
+    """Injected kind -> reported kind -> number of plays. The row `healthy` counts false pages by kind, and as
+    `nothing` the plays without one.
+    """
     healthy_s: float
     false_pages: int
     failures: list[str]
@@ -116,7 +127,10 @@ class CatalogueScore(msgspec.Struct, frozen=True):
 
 
 def catalogue_score(plays: Sequence[FaultScore], took_s: float) -> CatalogueScore:
-    """Combine the results of all injected faults into one score. `took_s` is the duration of the whole rehearsal."""
+    """Combine the results of all injected faults into one score.
+
+    `took_s` is the duration of the whole rehearsal.
+    """
     failures = [f"{play.fault}: {failure}" for play in plays for failure in play.failures]
     reasons = [play.inconclusive for play in plays if not play.ok]
     return CatalogueScore(
@@ -147,7 +161,7 @@ def _count(rows: dict[str, dict[str, int]], row: str, column: str) -> None:
     cells[column] = cells.get(column, 0) + 1
 
 
-# --- one play ------------------------------------------------------------------------------------------------------
+# --- one play -----------------------------------------------------------------------------------------------
 
 
 def is_expected(fault: InjectedFault, incident: Incident) -> bool:
@@ -255,8 +269,8 @@ def _incidents(record: PlayRecord) -> list[Incident]:
 
 
 def _is_of_fault(incident: Incident, record: PlayRecord, effect: float | None) -> bool:
-    # The incident must open while the fault is active, and only on shards that the fault breaks. `effect` is the Unix
-    # time of the fault's first effect, or None if it had none.
+    # The incident must open while the fault is active, and only on shards that the fault breaks. `effect` is
+    # the Unix time of the fault's first effect, or None if it had none.
     if record.fault.kind is None or effect is None:
         return False
     healed = record.healed or record.ended

@@ -20,12 +20,13 @@ def reported_duration_s(incidents: Sequence[Incident]) -> float | None:
 def true_duration_s(
     fault: InjectedFault, truth: GroundTruth, broken: float | None, ended: float
 ) -> tuple[float, float] | None:
-    """Return the shortest and the longest time that a fault can have lasted. None if the log lacks its begin or its end.
+    """Return the shortest and the longest time that a fault can have lasted.
 
-    The longest is from the begin of the fault until each node has accepted a message after the healing, so it includes the wait of
-    a refused client. The shortest is from the first to the last logged failure of the kind that the fault `causes`. If there is none,
-    it is between the first and the last message that certainly met the fault. `broken` and `ended` are the Unix times between which
-    it was played.
+    None if the log lacks its begin or its end. The longest is from the begin of the fault until each node has
+    accepted a message after the healing, so it includes the wait of a refused client. The shortest is from
+    the first to the last logged failure of the kind that the fault `causes`. If there is none, it is between
+    the first and the last message that certainly met the fault. `broken` and `ended` are the Unix times
+    between which it was played.
     """
     if broken is None:
         return None

@@ -19,7 +19,10 @@ WAIT_MIN_S = 1.0
 
 
 def step_text(step: ScenarioStep) -> str:
-    """Describe a step, such as `killing the node us-east-2`. Empty for a deploy, because the cluster reports each node itself."""
+    """Describe a step, such as `killing the node us-east-2`.
+
+    Empty for a deploy, because the cluster reports each node itself.
+    """
     match step.do:
         case "fault":
             return FAULT_TEXTS[step.kind].format(step.target) + (" both ways" if step.both_ways else "")
@@ -38,8 +41,8 @@ def wait_text(step: ScenarioStep) -> str:
 def event_text(event: ClusterEvent, build: str) -> str:
     """Describe an event of the cluster, such as `deploying local-fanout to us-east-1`.
 
-    `build` is the build that the present step deploys, or empty if it restores the old one. Only a deploy and the result of
-    `canary gate` have a text. For all other events it is empty.
+    `build` is the build that the present step deploys, or empty if it restores the old one. Only a deploy and
+    the result of `canary gate` have a text. For all other events it is empty.
     """
     match event.event:
         case "restart" if event.build == build:

@@ -24,9 +24,10 @@ class _SlackMessage(msgspec.Struct):
 async def on_call(
     config: Config, show: Callable[[str, str], None], say: Callable[[str], None]
 ) -> AsyncIterator[Config]:
-    """Serve a webhook in Slack's format on loopback. Yield `config` with it as the only destination, and without peers.
+    """Serve a webhook in Slack's format on loopback.
 
-    `show` gets the first word of each message, such as `PAGE`, and its text. `say` gets the report of a bug.
+    Yield `config` with it as the only destination, and without peers. `show` gets the first word of each
+    message, such as `PAGE`, and its text. `say` gets the report of a bug.
     """
 
     async def answer(request: ReceivedRequest) -> HttpResponse:

@@ -44,7 +44,10 @@ class Rehearsal:
     """An empty directory for the journal, the cluster's state and its delivery logs."""
     say: Callable[[str], None]
     views: Callable[[Plan, float], Sequence[View]]
-    """Called with the plan and the clock offset once the cluster runs. Returns the views that read the agent's events."""
+    """Called with the plan and the clock offset once the cluster runs.
+
+    Returns the views that read the agent's events.
+    """
     cluster_options: tuple[str, ...] = ()
     """Further options for `python -m cluster up`."""
     listen: str = ""
@@ -52,7 +55,10 @@ class Rehearsal:
     show_step: Callable[[str], None] | None = None
     """Called with a sentence about each thing that the rehearsal does. None: `say` gets them."""
     per_region: bool = False
-    """Run an agent process for each region in place of a single agent. `views` and `listen` are then not used."""
+    """Run an agent process for each region in place of a single agent.
+
+    `views` and `listen` are then not used.
+    """
     shows_waits: bool = True
     show_alert: Callable[[str, str], None] | None = None
     """Called with the first word and the text of each alert of a single agent. None: it sends none."""
@@ -63,7 +69,8 @@ class Rehearsal:
 async def rehearse(rehearsal: Rehearsal, wall_offset_s: float) -> Score:
     """Replay an incident on a local cluster, and compare what the agent reports with what happened.
 
-    `wall_offset_s` is Unix time minus monotonic time. Raises ClusterError if the cluster does not start or a step fails.
+    `wall_offset_s` is Unix time minus monotonic time. Raises ClusterError if the cluster does not start or a
+    step fails.
     """
     scenario = rehearsal.scenario
     shape = scenario.cluster

@@ -1,8 +1,9 @@
 """Plays the fault catalogue: several clusters run side by side, and each gets one fault after the other.
 
-Each fault is watched by a new fleet, so that no fault changes how the next one is judged. One play has these steps: the fleet
-attaches; the cluster runs for a while without a fault; the fault is injected and stays until the fleet has reported it correctly
-or the time is over; the fault is healed; the fleet resolves the incident. A cluster that has not recovered is replaced.
+Each fault is watched by a new fleet, so that no fault changes how the next one is judged. One play has these
+steps: the fleet attaches; the cluster runs for a while without a fault; the fault is injected and stays until
+the fleet has reported it correctly or the time is over; the fault is healed; the fleet resolves the incident.
+A cluster that has not recovered is replaced.
 """
 
 import os
@@ -50,25 +51,32 @@ from canary.rehearsal.truth import read_truth
 CLUSTERS_PER_CORE = 3
 """Clusters that run at the same time on each CPU core.
 
-A cluster of three nodes with its fleet uses an eighth of a core, and a deploy uses a whole core for half a second.
+A cluster of three nodes with its fleet uses an eighth of a core, and a deploy uses a whole core for half a
+second.
 """
 
 HEALTHY_WITHIN_S = 30.0
-"""Maximum time from the start of a fleet until every client receives from every sender. It usually takes a tenth of this."""
+"""Maximum time from the start of a fleet until every client receives from every sender.
+
+It usually takes a tenth of this.
+"""
 
 SETTLE_S = 10.0
 """Wait after healing if no incident is open: the deadline of the last heartbeats, and as much again."""
 
 DIAGNOSIS_STABLE_S = 2.0
-"""A correct diagnosis counts once it has been unchanged for this time. An incident may revise its diagnosis every second."""
+"""A correct diagnosis counts once it has been unchanged for this time.
+
+An incident may revise its diagnosis every second.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
     """The progress of the rehearsal of one fault.
 
-    `state` is the present step, such as `healing`. At the end it is `over`, `said` is the last incident that the agent
-    reported, and `ok` is True if the agent reported the fault correctly.
+    `state` is the present step, such as `healing`. At the end it is `over`, `said` is the last incident that
+    the agent reported, and `ok` is True if the agent reported the fault correctly.
     """
 
     play: int
@@ -150,8 +158,8 @@ def _size(fault: InjectedFault) -> float:
 
 
 async def _play_lane(rehearsal: CatalogueRehearsal, queue: _PlayQueue, lane: int) -> None:
-    # Uses one test cluster at a time until the queue is empty. A cluster is replaced if it has not recovered, or if no
-    # fault for its shape is left. Several lanes run side by side.
+    # Uses one test cluster at a time until the queue is empty. A cluster is replaced if it has not recovered,
+    # or if no fault for its shape is left. Several lanes run side by side.
     # The clusters of a lane use the same addresses one after the other. Those of two lanes must not overlap.
     width = max(len(fault.cluster.regions) for fault in rehearsal.catalogue.faults)
     options = ("--net", str(rehearsal.net + lane * width))
@@ -172,8 +180,8 @@ async def _play_lane(rehearsal: CatalogueRehearsal, queue: _PlayQueue, lane: int
 
 
 def _has_recovered(record: PlayRecord) -> bool:
-    # A cluster can be used even if the last incident is not resolved yet, where the catalogue does not ask for that.
-    # The next play then waits until all clients are healthy.
+    # A cluster can be used even if the last incident is not resolved yet, where the catalogue does not ask
+    # for that. The next play then waits until all clients are healthy.
     return not record.trouble and all(
         record.fault.until == "said" or change.incident.resolved_wall is not None
         for change in {change.incident.id: change for change in record.changes}.values()
@@ -358,7 +366,8 @@ class _FaultPlay:
         await fleet.wait_until(lambda: not fleet.has_open_incident, RESOLVED_WITHIN_S)
 
     async def _wait_for_report(self) -> None:
-        # Ends when the fault is reported correctly and the report is stable, or when the fault's time is over.
+        # Ends when the fault is reported correctly and the report is stable, or when the fault's time is
+        # over.
         fault, fleet = self.fault, self.fleet
         if fault.kind is None:
             await trio.sleep(fault.lasts_s)

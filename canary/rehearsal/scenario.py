@@ -96,9 +96,9 @@ class ExpectedReach(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class ScopeTest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The scopes that the agent must report after a fault was injected. Exactly one field is set.
 
-    An incident can report several scopes. `exactly` must be the only one, and `among` must be one of them. At least one scope
-    of `any_of`, or every scope of `all_of`, must be reported. A scope can have several conditions, such as `sender.build=bad,
-    same_node=no`.
+    An incident can report several scopes. `exactly` must be the only one, and `among` must be one of them. At
+    least one scope of `any_of`, or every scope of `all_of`, must be reported. A scope can have several
+    conditions, such as `sender.build=bad, same_node=no`.
     """
 
     exactly: str = ""
@@ -176,8 +176,8 @@ class ScenarioStep:
 class Expectations:
     """What the agent must report in the rehearsal of a scenario.
 
-    A field that is None accepts any value. `pages` is how often an operator must be paged: once for each incident. The last
-    three values are measured in the cluster's own log.
+    A field that is None accepts any value. `pages` is how often an operator must be paged: once for each
+    incident. The last three values are measured in the cluster's own log.
     """
 
     pages: int | None

@@ -31,7 +31,10 @@ ALL_THE_SAME = "everywhere"
 """The text for failed messages that have nothing in common."""
 
 WITHHELD_VERDICTS = FAILED - {Verdict.LATE}
-"""The correct verdicts for a withheld delivery. Which one of them is expected depends on the fault, and `kind` tests it."""
+"""The correct verdicts for a withheld delivery.
+
+Which one of them is expected depends on the fault, and `kind` tests it.
+"""
 
 
 class RegionScore(msgspec.Struct, frozen=True):
@@ -41,33 +44,42 @@ class RegionScore(msgspec.Struct, frozen=True):
     """
 
     first_withheld_at: float | None
-    """Seconds from the start of the rehearsal to the first delivery that the cluster withheld in this region."""
+    """Seconds from the start of the rehearsal to the first delivery that the cluster withheld in this
+    region.
+    """
     suspect_after_s: float | None
     """Seconds from the first withheld delivery to the first alarm, which is SUSPECT or PAGE."""
     page_after_s: float | None
     """Seconds from the first withheld delivery to the first PAGE."""
     onset_error_s: float | None
-    """The begin of the failure as the first PAGE estimated it, minus the time of the first withheld delivery, in seconds. Below
-    zero, the estimate was too early."""
+    """The begin of the failure as the first PAGE estimated it, minus the time of the first withheld delivery,
+    in seconds. Below zero, the estimate was too early.
+    """
     kind: str | None
-    """The reported kind of failure, such as `undelivered`. If canary reported several incidents, `kind`, `stored`, `replayed` and
-    `resolved_after_s` describe the one that changed last."""
+    """The reported kind of failure, such as `undelivered`. If canary reported several incidents, `kind`,
+    `stored`, `replayed` and `resolved_after_s` describe the one that changed last.
+    """
     stored: bool | None
     """Whether the message store had every missing message that canary looked up there."""
     replayed: bool | None
     """Whether the replay of missed events had every missing message that canary looked up there."""
     scope_stage_1: list[str]
-    """Where canary located the failure while one node of the region ran the deployed build: the possible explanations, best first,
-    such as `sender.build=local-fanout, same_node=no`. `everywhere` means that the failed messages have nothing in common. The list
-    is empty if canary had reported no incident by then."""
+    """Where canary located the failure while one node of the region ran the deployed build: the possible
+    explanations, best first, such as `sender.build=local-fanout, same_node=no`. `everywhere` means that the
+    failed messages have nothing in common. The list is empty if canary had reported no incident by then.
+    """
     scope_stage_2: list[str]
     """The same while two nodes ran the deployed build."""
     scope_stage_3: list[str]
     """The same while three nodes ran the deployed build."""
     reach_full_exposure: float | None
-    """The share of deliveries that arrived in time while every node of the region ran the deployed build, from 0 to 1."""
+    """The share of deliveries that arrived in time while every node of the region ran the deployed build,
+    from 0 to 1.
+    """
     resolved_after_s: float | None
-    """Seconds from the moment at which the last node with the deployed build left service to the end of the incident."""
+    """Seconds from the moment at which the last node with the deployed build left service to the end of the
+    incident.
+    """
 
 
 class Score(msgspec.Struct, frozen=True):
@@ -84,45 +96,65 @@ class Score(msgspec.Struct, frozen=True):
     pages: int
     """Number of incidents that canary opened. Each of them is one page."""
     false_pages: int
-    """Number of incidents that canary opened too early: in at least one of their regions, the cluster had not yet withheld any
-    delivery. 0 is right."""
+    """Number of incidents that canary opened too early: in at least one of their regions, the cluster had not
+    yet withheld any delivery. 0 is right.
+    """
     heartbeats: int
     """Number of heartbeats that canary judged."""
     routes: int
     """Number of routes: ordered pairs of a sender and a receiver."""
     routes_covered: int
-    """Number of routes with at least one verdict other than `void`. On the others, canary measured nothing."""
+    """Number of routes with at least one verdict other than `void`.
+
+    On the others, canary measured nothing.
+    """
     withheld: int
-    """Number of deliveries that the cluster withheld, by its own log: the receiver was connected for the whole time in which the
-    message should have come, but no node sent the message to it."""
+    """Number of deliveries that the cluster withheld, by its own log: the receiver was connected for the
+    whole time in which the message should have come, but no node sent the message to it.
+    """
     missed: int
     """Number of withheld deliveries that canary did not report as missing. 0 is right."""
     invented: int
-    """Number of deliveries that canary reported as failed although the cluster sent the message in time. 0 is right."""
+    """Number of deliveries that canary reported as failed although the cluster sent the message in time.
+
+    0 is right.
+    """
     exposed: list[str]
     """The nodes that ran the deployed build at any time, in the order of the deploy."""
     exposed_s: float | None
-    """Seconds from the first of these nodes being ready to the last one leaving service. None if no build was deployed."""
+    """Seconds from the first of these nodes being ready to the last one leaving service.
+
+    None if no build was deployed.
+    """
     promoted_s: list[float]
-    """For each of these nodes except the last, the seconds from the node being ready to the next node leaving service for its update.
-    This is the time that the gate and the pause between two nodes took."""
+    """For each of these nodes except the last, the seconds from the node being ready to the next node leaving
+    service for its update. This is the time that the gate and the pause between two nodes took.
+    """
     interrupted: int
-    """Number of deliveries that are not scored, because the receiver connected or disconnected at that time, or because the cluster
-    sent the message only shortly before the deadline or later."""
+    """Number of deliveries that are not scored, because the receiver connected or disconnected at that time,
+    or because the cluster sent the message only shortly before the deadline or later.
+    """
     verdicts: dict[str, int]
     """Number of deliveries by canary's verdict, such as `delivered` or `undelivered`."""
     failures: list[str]
     """What was not as expected, one sentence each."""
     inconclusive: str = ""
-    """Why the failures say nothing about canary: this machine was too busy. Empty if it was not, or if nothing failed."""
+    """Why the failures say nothing about canary: this machine was too busy.
+
+    Empty if it was not, or if nothing failed.
+    """
     agents: dict[str, dict[str, RegionScore]] = {}
-    """With `--agents per-region`: for each agent, by its region, the same as `regions` from what this agent alone reported. Otherwise
-    empty."""
+    """With `--agents per-region`: for each agent, by its region, the same as `regions` from what this agent
+    alone reported. Otherwise empty.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class RolloutStage:
-    """The time during which `number` nodes of a shard ran the new build. `began` and `ended` are Unix times."""
+    """The time during which `number` nodes of a shard ran the new build.
+
+    `began` and `ended` are Unix times.
+    """
 
     number: int
     began: float
@@ -141,7 +173,8 @@ def make_score(
 ) -> Score:
     """Compare the agent's events with what the cluster really did in a rehearsal.
 
-    `routes` is the number of routes, and `wall_offset_s` Unix time minus monotonic time. `seed` is only copied to the score.
+    `routes` is the number of routes, and `wall_offset_s` Unix time minus monotonic time. `seed` is only
+    copied to the score.
     """
     record = _Record(events, wall_offset_s)
     shard_scores = {shard: _region_score(shard, record, truth, scenario, began_wall) for shard in shards}
@@ -197,7 +230,10 @@ class _Record:
         self.changes = [event for event in events if isinstance(event, IncidentChanged)]
         self.opened = [change for change in self.changes if change.change is Change.OPENED]
         self.closed: dict[HeartbeatId, Closed] = {}
-        """Heartbeats with all their verdicts. A later verdict replaces an earlier one, here and in `settled`."""
+        """Heartbeats with all their verdicts.
+
+        A later verdict replaces an earlier one, here and in `settled`.
+        """
         self.settled: dict[tuple[HeartbeatId, object], Settled] = {}
         """Verdicts by heartbeat and route."""
         for event in events:
@@ -271,7 +307,8 @@ def _deployed_build(scenario: Scenario) -> str:
 
 def _stages(nodes: Sequence[ClusterNodeEvent], shard: str, scenario: Scenario) -> dict[int, RolloutStage]:
     # In stage `n` of the rollout, `n` servers run the new build.
-    # A stage begins when one more node is ready with the new build, and ends when the next one goes out of service.
+    # A stage begins when one more node is ready with the new build, and ends when the next one goes out of
+    # service.
     build = _deployed_build(scenario)
     here = [event for event in nodes if shard_of(event.node) == shard]
     ready = [event for event in here if event.what == "ready" and event.build == build]
@@ -325,8 +362,8 @@ def _scope_at(record: _Record, shard: str, stage: RolloutStage | None) -> list[s
 def explanations(scope: Scope) -> list[str]:
     """Return the explanations in `scope` as texts such as `["sender.build=bad, size=large"]`.
 
-    The conditions of one text apply together. The texts of one rule are alternatives that fit the losses equally well, best
-    first. `everywhere` means that the failures have nothing in common.
+    The conditions of one text apply together. The texts of one rule are alternatives that fit the losses
+    equally well, best first. `everywhere` means that the failures have nothing in common.
     """
     return [
         ", ".join(f"{key}={value}" for key, value in conjunction) or ALL_THE_SAME
@@ -336,8 +373,9 @@ def explanations(scope: Scope) -> list[str]:
 
 
 def _reach(record: _Record, shard: str, stage: RolloutStage | None) -> float | None:
-    # Only heartbeats with a verdict for every receiver count. An arrival gets its verdict at once, a loss only at the
-    # deadline, so a heartbeat that the next deploy interrupts would have only its arrivals counted.
+    # Only heartbeats with a verdict for every receiver count. An arrival gets its verdict at once, a loss
+    # only at the deadline, so a heartbeat that the next deploy interrupts would have only its arrivals
+    # counted.
     if stage is None:
         return None
     verdicts = [
@@ -355,8 +393,8 @@ def _is_judged(settled: Settled) -> bool:
 
 
 def _disagreements(record: _Record, truth: GroundTruth) -> tuple[int, int]:
-    # `missed` are withheld deliveries that the monitor did not report, `invented` are reported failures that did not
-    # happen.
+    # `missed` are withheld deliveries that the monitor did not report, `invented` are reported failures that
+    # did not happen.
     verdicts = {
         (name, settled.route.receiver): settled.verdict for (name, _), settled in record.settled.items()
     }
@@ -376,8 +414,8 @@ def _disagreements(record: _Record, truth: GroundTruth) -> tuple[int, int]:
 
 
 def _false_pages(record: _Record, withheld: dict[str, float | None]) -> int:
-    # Incidents that opened on a shard before it had withheld any message. `withheld` has the Unix time of the first
-    # withheld delivery for each shard.
+    # Incidents that opened on a shard before it had withheld any message. `withheld` has the Unix time of the
+    # first withheld delivery for each shard.
     return sum(
         any(
             (first := withheld.get(shard)) is None or first > record.wall(change.at)
@@ -394,7 +432,7 @@ def _count_verdicts(record: _Record) -> dict[str, int]:
     return dict(sorted(counts.items()))
 
 
-# --- comparison with the expectations ------------------------------------------------------------------------------
+# --- comparison with the expectations -----------------------------------------------------------------------
 
 
 def _failures(scenario: Scenario, score: Score) -> list[str]:
@@ -403,7 +441,8 @@ def _failures(scenario: Scenario, score: Score) -> list[str]:
         failures.append(f"{score.false_pages} false pages")
     if score.missed or score.invented:
         failures.append(
-            f"compared with the cluster's log: {score.missed} withheld deliveries missed, {score.invented} failures reported that did not happen"
+            f"compared with the cluster's log: {score.missed} withheld deliveries missed, "
+            f"{score.invented} failures reported that did not happen"
         )
     if score.routes_covered < score.routes:
         failures.append(f"only {score.routes_covered} of {score.routes} routes were measured")

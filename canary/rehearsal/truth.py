@@ -1,15 +1,19 @@
 """Reads the test cluster's own delivery logs: which messages its nodes delivered, and which they withheld.
 
-The nodes write these logs at the moment of delivery, and no data of the monitored fleet is used here. So the logs are the ground
-truth against which the fleet's reports are scored.
+The nodes write these logs at the moment of delivery, and no data of the monitored fleet is used here. So the
+logs are the ground truth against which the fleet's reports are scored.
 
-When the store acknowledges a message, a delivery is owed to every user with a websocket that watches the channel. Its outcome is
+When the store acknowledges a message, a delivery is owed to every user with a websocket that watches the
+channel. Its outcome is
 
-    handed        an event with the message was written to a websocket of the user; if there are two, either counts
-    withheld      no event was written, although a websocket stayed open for the whole time in which it should have come
-    interrupted   unclear: no event was written, but each websocket opened or closed at about that time; or the event was
-                  written so close to the deadline that it may count as in time or as late; or it was written
-                  to only one of two websockets, which was just being closed, or was open for only a moment
+    handed        an event with the message was written to a websocket of the user; if there are two, either
+                  counts
+    withheld      no event was written, although a websocket stayed open for the whole time in which it should
+                  have come
+    interrupted   unclear: no event was written, but each websocket opened or closed at about that time; or
+                  the event was written so close to the deadline that it may count as in time or as late; or
+                  it was written to only one of two websockets, which was just being closed, or was open for
+                  only a moment
 
 The logs also show the failures that clients have met; `FailureKind` lists them.
 """
@@ -33,7 +37,10 @@ CLOSE_S = 0.3
 """A node learns at most this much later that a client has stopped reading a websocket."""
 
 LATE_S = 0.5
-"""A delivery is late if the cluster takes longer than this from the acceptance. It is the default of `tolerated_latency`."""
+"""A delivery is late if the cluster takes longer than this from the acceptance.
+
+It is the default of `tolerated_latency`.
+"""
 
 
 class DeliveryOutcome(Enum):
@@ -48,7 +55,8 @@ class DeliveryOutcome(Enum):
 class OwedDelivery:
     """A message that the cluster had to deliver to one user, and the outcome (`deed`).
 
-    `node` accepted the message and ran `build`. `accepted_wall` is the Unix time at which the message was stored.
+    `node` accepted the message and ran `build`. `accepted_wall` is the Unix time at which the message was
+    stored.
     """
 
     message: HeartbeatId
@@ -61,7 +69,10 @@ class OwedDelivery:
 
 @dataclass(frozen=True, slots=True)
 class ClusterNodeEvent:
-    """A change in the state of a node at the Unix time `wall`. `what` is the new state: `start`, `ready`, `drain` or `stop`."""
+    """A change in the state of a node at the Unix time `wall`.
+
+    `what` is the new state: `start`, `ready`, `drain` or `stop`.
+    """
 
     wall: float
     node: str
@@ -83,7 +94,10 @@ class OutsideFault:
 
 
 class FailureKind(Enum):
-    """A kind of failure that a client can meet, and that the logs show. Refused means that the node, not the client, was at fault."""
+    """A kind of failure that a client can meet, and that the logs show.
+
+    Refused means that the node, not the client, was at fault.
+    """
 
     REFUSED_SEND = "refused-send"
     REFUSED_SESSION = "refused-session"
@@ -92,7 +106,9 @@ class FailureKind(Enum):
     OMITTED_FROM_READ = "omitted-from-read"
     """A read lacked a message that had been acknowledged."""
     OMITTED_FROM_REPLAY = "omitted-from-replay"
-    """A replay lacked a message that a client was looking for: it also asked this build of the node for it by its id."""
+    """A replay lacked a message that a client was looking for: it also asked this build of the node for it by
+    its id.
+    """
     OVERTAKEN = "overtaken"
     """A websocket got a message after a later one of the same sender and channel."""
     LATE = "late"
@@ -105,8 +121,9 @@ class FailureKind(Enum):
 class ClientFailure:
     """A failure that a client met on `node` at the Unix time `met_wall`.
 
-    It is dated by `began_wall`, the begin of what failed: the arrival of the call, or the acceptance of the message. For a silent
-    session that is its first message. So neither the wait of a client nor a repeated read of one message makes a fault longer.
+    It is dated by `began_wall`, the begin of what failed: the arrival of the call, or the acceptance of the
+    message. For a silent session that is its first message. So neither the wait of a client nor a repeated
+    read of one message makes a fault longer.
     """
 
     kind: FailureKind
@@ -164,7 +181,10 @@ class _SubscribedPeriod:
     until: float = float("inf")
 
     def ends(self, line: _LogLine) -> bool:
-        """Return True if this line of a node's log ended the subscription. A stop of the node does, even without a `close` line."""
+        """Return True if this line of a node's log ended the subscription.
+
+        A stop of the node does, even without a `close` line.
+        """
         match line.what:
             case "unwatch":
                 return (self.connection, self.cid) == (line.connection, line.cid)
@@ -178,7 +198,8 @@ class _SubscribedPeriod:
 def read_truth(directory: Path, deadline_s: float) -> GroundTruth:
     """Read the log of each node in `directory`, and return which messages the cluster delivered and which it did not.
 
-    A missing delivery counts as withheld only if a websocket of the user stayed open for `deadline_s` seconds.
+    A missing delivery counts as withheld only if a websocket of the user stayed open for `deadline_s`
+    seconds.
     """
     texts = [path.read_text(encoding="utf-8") for path in sorted(directory.glob("*.jsonl"))]
     lines = [msgspec.json.decode(line, type=_LogLine) for text in texts for line in text.splitlines()]
@@ -269,7 +290,8 @@ def _is_unread(socket: _SubscribedPeriod, handed_wall: float) -> bool:
     return socket.until < handed_wall + CLOSE_S or socket.until < socket.since + MARGIN_S
 
 
-# --- failures that clients met. `lines` are in the order of time, and `accepts` are the `accept` lines by message.
+# --- failures that clients met. `lines` are in the order of time, and `accepts` are the `accept` lines by
+# message.
 
 
 def _refusals(lines: Iterable[_LogLine]) -> Iterator[ClientFailure]:

@@ -32,7 +32,10 @@ class Build:
     corrupted: float = 0.0
     """Share of live deliveries whose text is altered."""
     delay_s: tuple[float, float] = (0.0, 0.0)
-    """The additional delay of a live delivery: minimum and maximum. A wide range changes the order of messages."""
+    """The additional delay of a live delivery: minimum and maximum.
+
+    A wide range changes the order of messages.
+    """
     swapped: bool = False
     """Every second message of a sender overtakes the one before it, which is held back until then."""
 
@@ -56,7 +59,9 @@ class Build:
 
     # faults of the node that causes another event than a new message
     local_events: frozenset[str] = frozenset()
-    """The types of event that reach only clients of this node, such as `message.updated` or `typing.start`."""
+    """The types of event that reach only clients of this node, such as `message.updated` or
+    `typing.start`.
+    """
 
 
 GOOD = Build()

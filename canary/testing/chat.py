@@ -1,4 +1,7 @@
-"""The REST API of a shard in memory, with the endpoints of Stream Chat that heartbeats use. `functions` has the others."""
+"""The REST API of a shard in memory, with the endpoints of Stream Chat that heartbeats use.
+
+`functions` has the others.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -68,7 +71,8 @@ Answer = tuple[int | None, Mapping[str, Any] | bytes]
 
 @lru_cache(maxsize=1024)
 def _claims(token: str, secret: str) -> Mapping[str, Any]:
-    # PyJWT would use the machine's clock. A shard whose tokens come from a program has no secret to verify them with.
+    # PyJWT would use the machine's clock. A shard whose tokens come from a program has no secret to verify
+    # them with.
     options: Any = {"verify_exp": False, "verify_iat": False, "verify_signature": bool(secret)}
     return jwt.decode(token, secret, algorithms=["HS256"], options=options)
 
@@ -150,7 +154,10 @@ class MemoryChat:
             return refusal.status, refusal.body
 
     def unread_fields(self, event: Mapping[str, Any], user: str) -> dict[str, int]:
-        """Return the fields that the event of a new message has for one receiver. That of a silent message has none."""
+        """Return the fields that the event of a new message has for one receiver.
+
+        That of a silent message has none.
+        """
         if event["message"].get("silent"):
             return {}
         return {"total_unread_count": sum(self.store.unread(user).values())}

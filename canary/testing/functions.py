@@ -1,4 +1,7 @@
-"""The calls of a shard in memory that only probes and the clean-up make. There are no permissions and no webhooks."""
+"""The calls of a shard in memory that only probes and the clean-up make.
+
+There are no permissions and no webhooks.
+"""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -33,7 +36,10 @@ class FunctionCall:
     body: Json
 
     def answer(self) -> Json:
-        """Carry the request out, and return the body of the answer. Raises Refusal if there is no such call."""
+        """Carry the request out, and return the body of the answer.
+
+        Raises Refusal if there is no such call.
+        """
         match (self.request.method, *self.request.url.path.strip("/").split("/")):
             case (method, "channels", kind, name, *rest):
                 return self._on_channel(self.store[f"{kind}:{name}"], method, *rest)

@@ -1,12 +1,12 @@
 """A chat in memory, for tests. It speaks Stream Chat's protocol and has the faults that the test chooses.
 
-Pass a `MemoryNetwork` in place of `canary.drivers.network.Sockets`. The `stream` driver, a fleet or a whole agent
-then talks to nodes in this process, through the real websocket and HTTP clients.
+Pass a `MemoryNetwork` in place of `canary.drivers.network.Sockets`. The `stream` driver, a fleet or a whole
+agent then talks to nodes in this process, through the real websocket and HTTP clients.
 `docs/howto/write-a-driver.md` shows how.
 
-All waiting uses trio, so with `trio.testing.MockClock` hours pass in seconds. Every random decision depends on the
-seed and on what it decides about, such as one message and one receiver, and not on the order in which tasks run. So
-equal seeds give equal runs.
+All waiting uses trio, so with `trio.testing.MockClock` hours pass in seconds. Every random decision depends
+on the seed and on what it decides about, such as one message and one receiver, and not on the order in which
+tasks run. So equal seeds give equal runs.
 
 This side of the protocol is written independently of the driver, so that both cannot share a mistake.
 """
@@ -35,15 +35,23 @@ BORN_WALL = 1607513280.0
 HOP_S = (0.001, 0.004)
 """The delay of one way between a client and a node in seconds: minimum and maximum."""
 WAN_S = (0.085, 0.095)
-"""The delay that is added to each way if the client uses an address from `seen_from`, as clients of another region do."""
+"""The delay that is added to each way if the client uses an address from `seen_from`, as clients of another
+region do.
+"""
 
 OVERTAKEN_S = 0.02
-"""How long after a message the one follows that it overtook. It is more than the delays of two ways can differ."""
+"""How long after a message the one follows that it overtook.
+
+It is more than the delays of two ways can differ.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """Whether the chat in memory sent one message to one receiver. It is recorded when the message is accepted."""
+    """Whether the chat in memory sent one message to one receiver.
+
+    It is recorded when the message is accepted.
+    """
 
     message: str
     """The id of the message."""
@@ -62,11 +70,12 @@ class Delivery:
 class MemoryNetwork:
     """A `canary.drivers.network.Network` in memory, with all nodes that a configuration names.
 
-    The addresses must be `http`, since there is no TLS in memory. `nodes` has the nodes by their configured names. They run
-    in `nursery` until it is cancelled.
+    The addresses must be `http`, since there is no TLS in memory. `nodes` has the nodes by their configured
+    names. They run in `nursery` until it is cancelled.
 
-    To compare a result with what really happened, read `deliveries` (live messages and their receivers), `leaked` (messages
-    that reached clients outside the channel) and `accepted` (stored messages). These grow as long as the network exists.
+    To compare a result with what really happened, read `deliveries` (live messages and their receivers),
+    `leaked` (messages that reached clients outside the channel) and `accepted` (stored messages). These grow
+    as long as the network exists.
     """
 
     def __init__(self, shards: Sequence[Shard], seed: int, nursery: trio.Nursery) -> None:
@@ -76,7 +85,9 @@ class MemoryNetwork:
         self.accepted: dict[str, str] = {}
         """Message id -> name of the node that stored it."""
         self.down_users: set[str] = set()
-        """The users whose calls and new websockets every node answers with HTTP 503, and who get no live message."""
+        """The users whose calls and new websockets every node answers with HTTP 503, and who get no live
+        message.
+        """
         self.deaf_users: set[str] = set()
         """The users who get no live message on any node."""
         self.refused_users: set[str] = set()
@@ -92,10 +103,13 @@ class MemoryNetwork:
         for shard in shards:
             self._add(shard)
 
-    # --- the methods of a Network ----------------------------------------------------------------------------
+    # --- the methods of a Network ---------------------------------------------------------------------------
 
     async def dial(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
-        """Open a connection to the node at this address. Raises ConnectionRefusedError if there is none, or if it is down."""
+        """Open a connection to the node at this address.
+
+        Raises ConnectionRefusedError if there is none, or if it is down.
+        """
         door = self._doors.get((host, port))
         await trio.sleep(self.hop_s(door, "dial", host, port))
         if door is None or not door.node.up:
@@ -118,15 +132,15 @@ class MemoryNetwork:
         """
         return BORN_WALL + trio.current_time() - self._born_at
 
-    # --- for tests -------------------------------------------------------------------------------------------
+    # --- for tests ------------------------------------------------------------------------------------------
 
     async def restart(
         self, name: str, down_s: float, build: Build | None = None, code: int | None = 1001
     ) -> None:
         """Restart the node `name`: close its websockets, keep it down for `down_s` seconds, and start it again.
 
-        `code` is the close code of the websockets; None cuts the connections instead. The node then runs `build`; None
-        keeps the current one.
+        `code` is the close code of the websockets; None cuts the connections instead. The node then runs
+        `build`; None keeps the current one.
         """
         node = self.nodes[name]
         node.up = False
@@ -152,7 +166,7 @@ class MemoryNetwork:
                 if held.door.far:
                     await held.end(None, "")
 
-    # --- for the nodes' websockets and the REST API ----------------------------------------------------------
+    # --- for the nodes' websockets and the REST API ---------------------------------------------------------
 
     def door(self, host: str, port: int) -> Door | None:
         """Return the `Door` at an address, or None if no node listens there."""
@@ -165,16 +179,16 @@ class MemoryNetwork:
     def chance(self, *key: object) -> Random:
         """Return a random number generator for one decision of a test, such as whether a certain message is lost.
 
-        The arguments are any values that identify the decision, such as `chance("loss", message_id)`. The same values
-        and the same seed of the test give the same numbers.
+        The arguments are any values that identify the decision, such as `chance("loss", message_id)`. The
+        same values and the same seed of the test give the same numbers.
         """
         return Random("/".join(map(str, (self._seed, *key))))
 
     def hop_s(self, door: Door | None, *key: object) -> float:
         """Return how many seconds one transfer between a client and `door` takes. A far door takes longer.
 
-        `door` is None if no node listens. `key` identifies the transfer, for example by the id of a message. Equal keys
-        give equal times, so that a repeated test has the same delays.
+        `door` is None if no node listens. `key` identifies the transfer, for example by the id of a message.
+        Equal keys give equal times, so that a repeated test has the same delays.
         """
         chance = self.chance("hop", *key)
         return chance.uniform(*HOP_S) + (chance.uniform(*WAN_S) if door is not None and door.far else 0.0)
@@ -193,7 +207,10 @@ class MemoryNetwork:
         return [held for node in self._nodes_of(shard) for held in node.sockets]
 
     def emit(self, origin: MemoryNode, event: Mapping[str, Any], to: Collection[MemorySocket]) -> None:
-        """Deliver an event other than `message.new` that `origin` caused to these websockets. It is not recorded."""
+        """Deliver an event other than `message.new` that `origin` caused to these websockets.
+
+        It is not recorded.
+        """
         is_local = origin.build.local_fanout or event["type"] in origin.build.local_events
         for held in to:
             if held.node is origin or not is_local:

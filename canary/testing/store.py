@@ -44,7 +44,8 @@ class MemoryChannel:
     def state(self, now_wall: float, page: Mapping[str, Any]) -> Json:
         """Return the answer to a query.
 
-        `page` has the `limit` of messages. It may have one bound: `created_at_before`, `created_at_after`, `id_lt` or `id_gt`.
+        `page` has the `limit` of messages. It may have one bound: `created_at_before`, `created_at_after`,
+        `id_lt` or `id_gt`.
         """
         messages = self._history(now_wall, page) if page["limit"] else []
         members = [{"user_id": name} for name in sorted(self.members)]

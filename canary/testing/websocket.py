@@ -42,7 +42,10 @@ class Door:
 
 
 class Refusal(Exception):
-    """Raised in a node in memory to answer an HTTP request with an error. The body has the format of Stream Chat."""
+    """Raised in a node in memory to answer an HTTP request with an error.
+
+    The body has the format of Stream Chat.
+    """
 
     def __init__(self, status: int, code: int, text: str) -> None:
         super().__init__(text)

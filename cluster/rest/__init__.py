@@ -1,8 +1,8 @@
 """The REST calls of Stream's API, version 1, that a node serves.
 
-Each call is a function that takes a `Call` and returns the body of the answer. `ENDPOINTS` lists them all, and
-each subject has a module. `routing.py` adds what they have in common. How a live event reaches the other nodes
-is decided by the build.
+Each call is a function that takes a `Call` and returns the body of the answer. `ENDPOINTS` lists them all,
+and each subject has a module. `routing.py` adds what they have in common. How a live event reaches the other
+nodes is decided by the build.
 """
 
 from cluster.rest.call import Call, Document, Endpoint, EndpointSpec

@@ -180,7 +180,10 @@ async def _set_hidden(call: Call, kind: str) -> Document:
 
 
 async def send_event(call: Call) -> Document:
-    """Send a typing indicator or a custom event to the watchers of a channel. It is neither stored nor replayed."""
+    """Send a typing indicator or a custom event to the watchers of a channel.
+
+    It is neither stored nor replayed.
+    """
     given = section(call.body, "event")
     kind = given.get("type")
     if not isinstance(kind, str) or not kind:

@@ -1,7 +1,7 @@
 """The calls that upload, download and delete files.
 
-A file is stored as an event, so every node has it. Its URL names the host that the upload was sent to, and the
-same path works on every node. The id in the path is random and takes the place of Stream's signature.
+A file is stored as an event, so every node has it. Its URL names the host that the upload was sent to, and
+the same path works on every node. The id in the path is random and takes the place of Stream's signature.
 """
 
 import base64

@@ -8,7 +8,10 @@ from cluster.view import Channel
 
 
 def members_in(document: Document, key: str = "members") -> dict[str, Document]:
-    """Return the custom fields of each member in a list, by user id. A member is given as a string or an object."""
+    """Return the custom fields of each member in a list, by user id.
+
+    A member is given as a string or an object.
+    """
     given = document.get(key) or []
     if not isinstance(given, list) or len(given) > MEMBERS_PER_CALL_MAX:
         raise bad_input(f"{key} must be a list of at most {MEMBERS_PER_CALL_MAX}")

@@ -88,7 +88,10 @@ async def _unread_fields(node: Node, channel: Channel) -> dict[str, Document]:
 
 
 def _message_id(given: Document) -> str:
-    """Return the id that the client gave to the message, or a random one. Raises ApiError if it is invalid."""
+    """Return the id that the client gave to the message, or a random one.
+
+    Raises ApiError if it is invalid.
+    """
     message_id = given.get("id") or str(uuid.uuid4())
     if (
         not isinstance(message_id, str)

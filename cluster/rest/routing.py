@@ -124,7 +124,8 @@ async def _failed(request: Request, error: Exception) -> Response:
 def routes(node: Node, endpoints: Iterable[EndpointSpec]) -> list[Route]:
     """Return every REST route of a node.
 
-    Four need no token: `/health`, `/hi`, the download of a file, and `/stored`, which counts what the shard stores.
+    Four need no token: `/health`, `/hi`, the download of a file, and `/stored`, which counts what the shard
+    stores.
     """
     builder = RouteBuilder(node)
 

@@ -2,13 +2,13 @@
 
     python gate_server.py PORT [OPTION OF canary gate ...]
 
-    GET  /CANDIDATE   runs the gate and answers with its JSON, status 200 whatever it says   (Argo Rollouts, web metric)
-    POST /CANDIDATE   the same, with the answer as the status: 200 promote, 409 roll back, 503 hold   (Flagger, webhook)
+    GET  /CANDIDATE   for a web metric of Argo Rollouts: runs the gate, and answers 200 with its JSON
+    POST /CANDIDATE   for a webhook of Flagger: the same, but 200 is promote, 409 roll back and 503 hold
 
 CANDIDATE is percent-encoded, such as 6.9.1%20OSS.
 
-A request lasts as long as the gate. Two for one candidate at a time share the answer of one run; gates of different candidates
-wait for each other, since they would use the same users.
+A request lasts as long as the gate. Two for one candidate at a time share the answer of one run; gates of
+different candidates wait for each other, since they would use the same users.
 """
 
 import subprocess

@@ -1,6 +1,7 @@
 """Connects websockets of `websockets.trio`, subscribes them to channels of Centrifugo, and only receives.
 
-`python -m tests.bench.bare_client URL NUMBER CHANNEL...` prints `ready` when all are subscribed, and runs until it is ended.
+`python -m tests.bench.bare_client URL NUMBER CHANNEL...` prints `ready` when all are subscribed, and runs
+until it is ended.
 """
 
 import json

@@ -37,7 +37,10 @@ Times = dict[str, list[float]]
 
 @contextmanager
 def capturing(*groups: Collection[str]) -> Iterator[list[Times]]:
-    """Yield a dictionary for each group of server addresses. It gets the times at which heartbeats from there arrived."""
+    """Yield a dictionary for each group of server addresses.
+
+    It gets the times at which heartbeats from there arrived.
+    """
     captured: list[Times] = [defaultdict(list) for _ in groups]
     by_server = {
         socket.inet_aton(host): times for hosts, times in zip(groups, captured, strict=True) for host in hosts
@@ -88,7 +91,9 @@ def busy_core(pid: int) -> Iterator[None]:
 
 
 def errors_s(captured: Times, reported: Times, receivers: int = RECEIVERS) -> list[float]:
-    """Return by how much the reported times differ from the captured ones, for every heartbeat that both have whole."""
+    """Return by how much the reported times differ from the captured ones, for every heartbeat that both have
+    whole.
+    """
     return [
         abs(one - other)
         for heartbeat, times in reported.items()

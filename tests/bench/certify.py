@@ -1,10 +1,12 @@
-"""Measures the detector against its acceptance criteria (bars), and prints a table of measured values, bars and seeds.
+"""Measures the detector against its acceptance criteria (bars), and prints a table of measured values, bars
+and seeds.
 
     make certify                    all criteria, with the number of runs that the docs quote
     make certify CASE=15 SEED=3     one criterion, with another seed
 
-A run depends only on its seed, so the runs are spread over all cores and the table is the same on any machine. A
-criterion may have two bars: the required one, and in `ours` a tighter one that the detector was found to meet.
+A run depends only on its seed, so the runs are spread over all cores and the table is the same on any
+machine. A criterion may have two bars: the required one, and in `ours` a tighter one that the detector was
+found to meet.
 """
 
 import os
@@ -125,7 +127,9 @@ class Share:
 
 @dataclass(frozen=True, slots=True)
 class Between:
-    """Lower limit of the rounds between two false pages, which must hold with a margin of three standard errors."""
+    """Lower limit of the rounds between two false pages, which must hold with a margin of three standard
+    errors.
+    """
 
     least: float
     rounds_per_run: int
@@ -163,7 +167,9 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One simulation with its number of runs, the smaller number for the quick test, and its lines of the table."""
+    """One simulation with its number of runs, the smaller number for the quick test, and its lines of the
+    table.
+    """
 
     play: Run
     runs: int
@@ -173,11 +179,14 @@ class Case:
     """A shorter simulation for the quick test, if a single full run takes minutes."""
 
 
-# --- delays, in heartbeats ------------------------------------------------------------------------------------------
+# --- delays, in heartbeats ----------------------------------------------------------------------------------
 
 
 def to_page(side: int, faulty: Callable[[Route], bool], share: float) -> Run:
-    """Return a run that measures the rounds until a loss on these routes pages. Good rounds between two losses are skipped."""
+    """Return a run that measures the rounds until a loss on these routes pages.
+
+    Good rounds between two losses are skipped.
+    """
 
     def play(random: Random) -> Figures:
         rig, number = Rig(grid(1, side, side)), 0
@@ -216,7 +225,8 @@ def rounds(missing: Missing) -> Run:
 
 
 def twice_as_slow(random: Random) -> Figures:
-    """Measure the heartbeats until a page when latency doubles on a shard with one route, after 10 000 normal ones.
+    """Measure the heartbeats until a page when latency doubles on a shard with one route, after 10 000 normal
+    ones.
 
     The tolerated latency is 0, so that the learned one decides.
     """
@@ -239,11 +249,12 @@ def _take(rig: Rig, route: Route, due_at: float, latency_s: float) -> None:
     rig.tell(Live.ARRIVED, route, due_at, due_at + latency_s)
 
 
-# --- delays, in seconds ---------------------------------------------------------------------------------------------
+# --- delays, in seconds -------------------------------------------------------------------------------------
 
 
 def ninth_of_december(allowance_s: float) -> Run:
-    """Return a run that measures the seconds to SUSPECT and PAGE after one node of three delivers only to its own clients.
+    """Return a run that measures the seconds to SUSPECT and PAGE after one node of three delivers only to its
+    own clients.
 
     That happens on one of four shards.
     """
@@ -258,14 +269,14 @@ def ninth_of_december(allowance_s: float) -> Run:
     return play
 
 
-# --- scope ---------------------------------------------------------------------------------------------------
+# --- scope --------------------------------------------------------------------------------------------------
 
 
 def scope_of_the_ninth_of_december(places: list[Place], stage: int) -> Run:
     """Return a run that checks the scope after five heartbeats.
 
-    Its figures are whether the set of routes is exact, and whether the scope names the accepting build and the other
-    node.
+    Its figures are whether the set of routes is exact, and whether the scope names the accepting build and
+    the other node.
     """
 
     def play(random: Random) -> Figures:
@@ -277,7 +288,7 @@ def scope_of_the_ninth_of_december(places: list[Place], stage: int) -> Run:
     return play
 
 
-# --- false alarms ------------------------------------------------------------------------------------------------
+# --- false alarms -------------------------------------------------------------------------------------------
 
 
 def healthy(missing: Missing, budget_rounds: int, rounds_per_run: int) -> Run:
@@ -340,7 +351,7 @@ def flapping(random: Random) -> Figures:
     return (opened,)
 
 
-# --- functions ------------------------------------------------------------------------------------------------------
+# --- functions ----------------------------------------------------------------------------------------------
 
 FUNCTION_FAULTS = (
     ("lost", "receiver.node=n2"),
@@ -354,7 +365,10 @@ FUNCTION_FAULTS = (
 
 
 def _with_broken_function(name: str, fate: str, where: str, begin: float, nodes: int = 3) -> ProbedFleet:
-    """Return a fleet with the budget of an agent that probes all functions on two shards. The function fails on the first."""
+    """Return a fleet with the budget of an agent that probes all functions on two shards.
+
+    The function fails on the first.
+    """
     plan, silent = plan_with(FUNCTIONS, nodes, 2, period_s=DAY_S), {TEXT, *FUNCTIONS} - {name}
     broken = fails(name, fate, begin, where=where)
 
@@ -383,9 +397,11 @@ def function_stops(names: Sequence[str], nodes: int = 3) -> Run:
 
 
 def function_is_fixed(names: Sequence[str], is_rollback: bool, needs_long_wait: bool) -> Run:
-    """Return a run that measures the seconds from the fix of a function until its incident is recovering, and until it is resolved.
+    """Return a run that measures the seconds from the fix of a function until its incident is recovering, and
+    until it is resolved.
 
-    With `is_rollback`, a node gets a new build when the fault begins, and the old one at the fix. `needs_long_wait` is as in `ProbedFleet`.
+    With `is_rollback`, a node gets a new build when the fault begins, and the old one at the fix.
+    `needs_long_wait` is as in `ProbedFleet`.
     """
 
     def play(random: Random) -> Figures:
@@ -417,7 +433,9 @@ BUDGET_S = 25_000.0
 
 
 def all_functions_healthy(lasts_s: float) -> Run:
-    """Return a run that counts the pages of text and all functions in `BUDGET_S`, while 0.1 % of each is lost and 0.1 % refused."""
+    """Return a run that counts the pages of text and all functions in `BUDGET_S`, while 0.1 % of each is lost
+    and 0.1 % refused.
+    """
 
     def play(random: Random) -> Figures:
         @cache
@@ -432,7 +450,7 @@ def all_functions_healthy(lasts_s: float) -> Run:
     return play
 
 
-# --- the bars -------------------------------------------------------------------------------------------------------
+# --- the bars -----------------------------------------------------------------------------------------------
 
 HEARTBEATS = " hb"
 SECONDS = " s"
@@ -589,7 +607,7 @@ CASES = (
 )
 
 
-# --- running ---------------------------------------------------------------------------------------------------
+# --- running ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -693,7 +711,10 @@ the fault began, in total. Figures in heartbeats are of settled rounds, T = 1 s,
 @click.option("--case", "number", type=click.IntRange(1, 22), help="Measure only this criterion.")
 @click.option("--seed", default=1, show_default=True)
 def main(number: int | None, seed: int) -> None:
-    """Measure the acceptance criteria and print them in one table. Exit codes: 0 all are met, 1 at least one is not."""
+    """Measure the acceptance criteria and print them in one table.
+
+    Exit codes: 0 all are met, 1 at least one is not.
+    """
     console = Console(width=None if Console().is_terminal else 160, highlight=False)
     certified = play_all(numbered(number), seed, console)
     console.print(table(certified))

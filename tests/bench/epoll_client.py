@@ -1,7 +1,9 @@
-"""Receives the same as `tests/bench/bare_client.py`, but with the library's protocol objects in a bare loop around epoll.
+"""Receives the same as `tests/bench/bare_client.py`, but with the library's protocol objects in a bare loop
+around epoll.
 
 There are no tasks, so this is roughly the least that Python needs for a delivery.
-`python -m tests.bench.epoll_client URL NUMBER CHANNEL...` prints `ready` when all are subscribed, and runs until it is ended.
+`python -m tests.bench.epoll_client URL NUMBER CHANNEL...` prints `ready` when all are subscribed, and runs
+until it is ended.
 """
 
 import json

@@ -52,7 +52,8 @@ missed: list[Figure] = []
 def show(
     case: str, values: Sequence[float], bar: float | None = None, unit: str = "x", note: str = ""
 ) -> None:
-    """Print the median and the range of a figure that was measured once or more, and whether it is at most `bar`.
+    """Print the median and the range of a figure that was measured once or more, and whether it is at most
+    `bar`.
 
     `note` is a further text, such as the time behind a ratio.
     """

@@ -1,12 +1,13 @@
-"""A scenario for Locust: each user subscribes to the heartbeats of canary and reports the latency of every one that it receives.
+"""A scenario for Locust: each user subscribes to the heartbeats of canary and reports the latency of every
+one that it receives.
 
-It has the form of the websocket user in `locust-plugins`, to which Locust's documentation refers: a greenlet receives, and each
-message fires the event `request` with the time since the sender's timestamp. It does no needless work: a compiled library parses
-only the fields that are used, and websocket-client does not check UTF-8, which takes most of the time by default because that check
-is pure Python.
+It has the form of the websocket user in `locust-plugins`, to which Locust's documentation refers: a greenlet
+receives, and each message fires the event `request` with the time since the sender's timestamp. It does no
+needless work: a compiled library parses only the fields that are used, and websocket-client does not check
+UTF-8, which takes most of the time by default because that check is pure Python.
 
-When Locust ends, it writes the latencies to the file LATENCIES as JSON: a list for each heartbeat, in seconds. Its own statistics round
-them to milliseconds.
+When Locust ends, it writes the latencies to the file LATENCIES as JSON: a list for each heartbeat, in
+seconds. Its own statistics round them to milliseconds.
 """
 
 import json

@@ -27,7 +27,9 @@ CHANNELS = "canary:heartbeats", "canary:heartbeats-2"
 
 
 def config(period: str = "1s") -> str:
-    """Return the regions.toml: each of six regions has a canary on each of ten nodes, and those of one region send."""
+    """Return the regions.toml: each of six regions has a canary on each of ten nodes, and those of one region
+    send.
+    """
     regions = [f'[regions.r{number}]\nwatches = ["chat"]' for number in range(REGIONS)]
     nodes = [f'{name} = "http://{host}:{PORT}"' for name, host in NODES.items()]
     shard = ['driver = "centrifugo"', 'region = "r0"', 'secret_env = "CHAT_SECRET"']

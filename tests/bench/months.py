@@ -1,9 +1,11 @@
-"""Simulates months of one healthy shard with 6 x 6 routes, to count the pages that single losses, stalls and restarts cause.
+"""Simulates months of one healthy shard with 6 x 6 routes, to count the pages that single losses, stalls and
+restarts cause.
 
-A month has 2.6 million rounds, and nearly all are good. Good rounds are skipped: the detector counts them as one
-number (`Rig.rest`), and the latencies that it would learn from them are added in bulk. Around each stall and each
-restart, every heartbeat is simulated in time. A single loss outside of these windows is one settled round. That
-misses no page, because no evaluation between the sending and the deadline has more evidence than the settled miss.
+A month has 2.6 million rounds, and nearly all are good. Good rounds are skipped: the detector counts them as
+one number (`Rig.rest`), and the latencies that it would learn from them are added in bulk. Around each stall
+and each restart, every heartbeat is simulated in time. A single loss outside of these windows is one settled
+round. That misses no page, because no evaluation between the sending and the deadline has more evidence than
+the settled miss.
 """
 
 import heapq
@@ -57,7 +59,10 @@ class Life:
     restarts_per_day: float = 0.0
     """In a restart, one receiver has no session for 1 to 8 s."""
     declared: bool = True
-    """Whether the end of a session is known at once. If False, it is known only when the session is up again."""
+    """Whether the end of a session is known at once.
+
+    If False, it is known only when the session is up again.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +150,10 @@ class Month:
             yield at
 
     def _windows(self) -> list[tuple[int, int]]:
-        """Return the windows to simulate in time, as first and last slot. The last one is empty and ends the month."""
+        """Return the windows to simulate in time, as first and last slot.
+
+        The last one is empty and ends the month.
+        """
         if self.exact:
             return [(0, self.lasts_s)]
         found: list[tuple[int, int]] = []
@@ -161,8 +169,8 @@ class Month:
     def _rest(self, rounds: int) -> None:
         """Skip good rounds.
 
-        While the shard is SUSPECT they are added one by one, because that tier ends between two rounds and nothing is
-        learned in it.
+        While the shard is SUSPECT they are added one by one, because that tier ends between two rounds and
+        nothing is learned in it.
         """
         self.untaught += rounds
         detector = self.rig.detector

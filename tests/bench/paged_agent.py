@@ -1,6 +1,8 @@
-"""Serves the live page of the demonstration fleet, fed with synthetic events: `python -m tests.bench.paged_agent PORT JOURNAL`.
+"""Serves the live page of the demonstration fleet, fed with synthetic events: `python -m
+tests.bench.paged_agent PORT JOURNAL`.
 
-36 routes get a heartbeat a second, and every event passes through the metrics and the live page as in a real agent.
+36 routes get a heartbeat a second, and every event passes through the metrics and the live page as in a real
+agent.
 """
 
 import sys

@@ -1,7 +1,8 @@
-"""Compares the CPU time of canary with that of a peer in the same run, so that a figure does not depend on the machine.
+"""Compares the CPU time of canary with that of a peer in the same run, so that a figure does not depend on
+the machine.
 
-The peer parses one heartbeat, as a chat delivers it, with Python's `json`: roughly the least that a client does for a
-delivery. The unit `x` is the time that this takes.
+The peer parses one heartbeat, as a chat delivers it, with Python's `json`: roughly the least that a client
+does for a delivery. The unit `x` is the time that this takes.
 """
 
 import json
@@ -41,7 +42,9 @@ def spent_s(work: Callable[[], object]) -> float:
 
 
 def show_pairs(case: str, pairs: Sequence[tuple[float, float]], bar: float) -> None:
-    """Print the ratio of two times in seconds, that of canary and that of its peer, each measured several times."""
+    """Print the ratio of two times in seconds, that of canary and that of its peer, each measured several
+    times.
+    """
     show_ratios(case, [mine / peer for mine, peer in pairs], bar, median(mine for mine, _ in pairs))
 
 

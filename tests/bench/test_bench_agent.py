@@ -1,8 +1,8 @@
 """Measures the CPU time of a whole agent per judged delivery, against two clients that only receive.
 
-One is a bare receive loop of `websockets.trio`, the other has no tasks at all. All get the same frames at the same time from one
-server, each in a process of its own. The agent is `canary run` with 60 canaries, journal and metrics. Set `CANARY_BENCH=full` for
-the figures that docs may quote.
+One is a bare receive loop of `websockets.trio`, the other has no tasks at all. All get the same frames at the
+same time from one server, each in a process of its own. The agent is `canary run` with 60 canaries, journal
+and metrics. Set `CANARY_BENCH=full` for the figures that docs may quote.
 """
 
 import signal

@@ -1,7 +1,8 @@
-"""Measures the CPU time that one delivery costs after it was received: in the judge, the metrics and the journal.
+"""Measures the CPU time that one delivery costs after it was received: in the judge, the metrics and the
+journal.
 
-`x` is the time in which Python's `json` parses the delivered message (`tests/bench/peer.py`). Set `CANARY_BENCH=full` for
-figures that docs may quote.
+`x` is the time in which Python's `json` parses the delivered message (`tests/bench/peer.py`). Set
+`CANARY_BENCH=full` for figures that docs may quote.
 """
 
 import gc
@@ -42,7 +43,8 @@ SHARDS = 34
 WRITE_EVERY_S, WRITTEN_S = 0.05, 0.1
 """Time between two transactions of the journal, and a pause after which it has written what it was given.
 
-So the traffic of one second gets one transaction, as in an agent, although the test takes less than a second for it.
+So the traffic of one second gets one transaction, as in an agent, although the test takes less than a second
+for it.
 """
 
 BARS = {"judge": Guard(5), "metrics": Guard(0.7), "journal, event loop": 0.1, "journal, its thread": Guard(4)}
@@ -50,7 +52,9 @@ BARS = {"judge": Guard(5), "metrics": Guard(0.7), "journal, event loop": 0.1, "j
 
 
 def judged(watch: Watch, moments: list[Moment]) -> list[Event | Batch]:
-    """Return all events that follow from these facts, with the same calls as in the agent, which judges ten times a second."""
+    """Return all events that follow from these facts, with the same calls as in the agent, which judges ten
+    times a second.
+    """
     events, deadline, queue = list[Event | Batch](), inf, FactQueue()
     for _, those in groupby(moments, key=lambda moment: int(moment[0] / TICK_S)):
         for moment in those:
@@ -127,7 +131,9 @@ def judge_costs(plan: Plan, facts: list[tuple[float, Fact]]) -> Iterator[float]:
 
 
 def test_a_large_fleet_costs_no_more_per_delivery() -> None:
-    """One heartbeat of the large fleet stays silent, so that the detector has to evaluate its shard ten times a second."""
+    """One heartbeat of the large fleet stays silent, so that the detector has to evaluate its shard ten times
+    a second.
+    """
     small, large = fleet(2), fleet(200 if FULL else 60)
     lost = large.routes[0]
     facts = [

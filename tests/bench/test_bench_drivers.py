@@ -1,7 +1,7 @@
 """Measures the share of a core that a small fleet takes with each driver, on a real server.
 
-Each fleet has six senders with one heartbeat a second, and six receivers for each heartbeat, as the demo has. For large fleets, see
-`test_bench_fleet.py`. Set `CANARY_BENCH=full` for the figures that docs may quote.
+Each fleet has six senders with one heartbeat a second, and six receivers for each heartbeat, as the demo has.
+For large fleets, see `test_bench_fleet.py`. Set `CANARY_BENCH=full` for the figures that docs may quote.
 """
 
 import re
@@ -39,7 +39,10 @@ pytestmark = [pytest.mark.bench, pytest.mark.long]
 def measure(
     case: str, config: str, place: Path, environ: dict[str, str], bar: float | None = None
 ) -> list[float]:
-    """Run `canary run` with this regions.toml. Print and return its share of a core in each window, in per cent."""
+    """Run `canary run` with this regions.toml.
+
+    Print and return its share of a core in each window, in per cent.
+    """
     (place / "regions.toml").write_text(config)
     journal = place / "journal"
     words = ("run", "--config", place / "regions.toml", "--journal", journal, "--listen", LISTEN)

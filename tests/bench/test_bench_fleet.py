@@ -41,7 +41,9 @@ def hosts(shards: int) -> list[str]:
 
 
 def config(shards: int, has_tls: bool = False, period: str = "1s") -> str:
-    """Return the regions.toml of a fleet in which both regions watch all shards, and each is the home of half of them."""
+    """Return the regions.toml of a fleet in which both regions watch all shards, and each is the home of half
+    of them.
+    """
     scheme, port = ("https", TLS_PORT) if has_tls else ("http", PORT)
     names, addresses = [f"s{number}" for number in range(shards)], hosts(shards)
     lines = [
@@ -65,7 +67,10 @@ def config(shards: int, has_tls: bool = False, period: str = "1s") -> str:
 
 @contextmanager
 def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool = False) -> Iterator[int]:
-    """Run an agent during a `with` block, which begins with its first heartbeat. Yield the id of its process."""
+    """Run an agent during a `with` block, which begins with its first heartbeat.
+
+    Yield the id of its process.
+    """
     folder.mkdir()
     (folder / "regions.toml").write_text(config(shards, has_tls, period))
     words = ("run", "--config", folder / "regions.toml", "--journal", folder / "journal")
@@ -137,7 +142,9 @@ def memories(
 def test_memory_of_a_canary(
     has_tls: bool, period: str, at_s: float, bar: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The difference between a large fleet and a single shard, so that the memory of Python and its modules does not count."""
+    """The difference between a large fleet and a single shard, so that the memory of Python and its modules
+    does not count.
+    """
     large = 222 if FULL else 20
     if has_tls:
         authority = trustme.CA()

@@ -1,7 +1,8 @@
-"""Floods all sessions of an agent with as many messages as it will read, and measures how soon it judges again afterwards.
+"""Floods all sessions of an agent with as many messages as it will read, and measures how soon it judges
+again afterwards.
 
-The server keeps the buffers of every connection full, so it offers more than any capacity. Set `CANARY_BENCH=full` for the figures
-that docs may quote.
+The server keeps the buffers of every connection full, so it offers more than any capacity. Set
+`CANARY_BENCH=full` for the figures that docs may quote.
 """
 
 import signal

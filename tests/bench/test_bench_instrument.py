@@ -1,8 +1,10 @@
-"""Compares the arrival times that an agent reports with a capture of the network, for a heartbeat with many receivers.
+"""Compares the arrival times that an agent reports with a capture of the network, for a heartbeat with many
+receivers.
 
-A packet socket on the loopback interface records when each message arrived. The agent reads the last of a thousand messages long
-after it arrived, so its own clock would be wrong by that time. The second measurement gives the agent's core 80 % of other work.
-Needs root. Set `CANARY_BENCH=full` for the figures that docs may quote.
+A packet socket on the loopback interface records when each message arrived. The agent reads the last of a
+thousand messages long after it arrived, so its own clock would be wrong by that time. The second measurement
+gives the agent's core 80 % of other work. Needs root. Set `CANARY_BENCH=full` for the figures that docs may
+quote.
 """
 
 import json

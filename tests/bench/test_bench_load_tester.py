@@ -1,9 +1,10 @@
-"""Compares canary with Locust, a load tester that receives the same heartbeats from the same server at the same time.
+"""Compares canary with Locust, a load tester that receives the same heartbeats from the same server at the
+same time.
 
-Each has 60 receivers in a process of its own. The first figure is the CPU time of a delivery. Locust only receives; canary also sends
-the heartbeats, judges the deliveries, and has its journal and metrics. The second figure is the error of the latencies that both
-report, against a capture of the network, while another program uses 80 % of the core. Needs root. Set `CANARY_BENCH=full` for
-figures that docs may quote.
+Each has 60 receivers in a process of its own. The first figure is the CPU time of a delivery. Locust only
+receives; canary also sends the heartbeats, judges the deliveries, and has its journal and metrics. The second
+figure is the error of the latencies that both report, against a capture of the network, while another program
+uses 80 % of the core. Needs root. Set `CANARY_BENCH=full` for figures that docs may quote.
 """
 
 import json
@@ -28,7 +29,9 @@ from tests.support.fast_chat import PORT, fast_chat_running
 from tests.support.proving import ROOT, Running, canary_running, wait_until
 
 LOCUST_HOST = "127.0.31.11"
-"""Locust connects to this address of the server, so that the capture can separate its deliveries from those of canary."""
+"""Locust connects to this address of the server, so that the capture can separate its deliveries from those
+of canary.
+"""
 WINDOWS, BUSY_WINDOWS, BUSY_S = (12, 20, 3.0) if FULL else (2, 1, 1.0)
 
 pytestmark = [
@@ -52,7 +55,9 @@ def locust_running(latencies: Path) -> Iterator[Running]:
 
 
 def read_journal(journal: Path) -> tuple[dict[str, float], Times]:
-    """Return when each heartbeat was due, as Unix time, and the latencies that canary stored for it, in seconds."""
+    """Return when each heartbeat was due, as Unix time, and the latencies that canary stored for it, in
+    seconds.
+    """
     due, latencies = {}, {}
     with follow(journal) as rows:
         position = 0

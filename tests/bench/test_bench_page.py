@@ -27,7 +27,8 @@ SHARE_MAX = 0.02
 
 def cpu_s(pid: int) -> float:
     """Return the CPU time that a process and its children have used."""
-    # Each thread has a list of the children that it started. The agent starts the process of its page from another one.
+    # Each thread has a list of the children that it started. The agent starts the process of its page from
+    # another one.
     lists = Path(f"/proc/{pid}/task").glob("*/children")
     children = [child for one in lists for child in one.read_text().split()]
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()

@@ -1,4 +1,6 @@
-"""Measures the size, the CPU time and the memory of an incident report over half an hour of the demo fleet."""
+"""Measures the size, the CPU time and the memory of an incident report over half an hour of the demo
+fleet.
+"""
 
 import tracemalloc
 from collections import deque

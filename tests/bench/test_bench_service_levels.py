@@ -1,4 +1,6 @@
-"""Measures the CPU time of the report about a month, and of its figures on the live page, for the demo fleet and for ten times as much."""
+"""Measures the CPU time of the report about a month, and of its figures on the live page, for the demo fleet
+and for ten times as much.
+"""
 
 from pathlib import Path
 

@@ -1,7 +1,7 @@
 """Measures the CPU time that `canary` needs to start, as a multiple of `python -c "import click"`.
 
-The runs of all commands alternate, so that a busy machine slows them equally. Set `CANARY_BENCH=full` for the figure that docs may
-quote.
+The runs of all commands alternate, so that a busy machine slows them equally. Set `CANARY_BENCH=full` for the
+figure that docs may quote.
 """
 
 import os

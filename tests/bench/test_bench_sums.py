@@ -1,4 +1,6 @@
-"""Measures the size of the sums, and the time to read a month of them, for the demo fleet and for a larger one."""
+"""Measures the size of the sums, and the time to read a month of them, for the demo fleet and for a larger
+one.
+"""
 
 from pathlib import Path
 from time import thread_time
@@ -83,7 +85,10 @@ def _moved(sums: list[Sum], wall: float) -> list[Sum]:
 
 
 def _write_month(journal: Journal, minutes: list[list[Sum]]) -> float:
-    """Store the hours of a month and the minutes of its last day. Return the bytes that all sums of 13 months would take."""
+    """Store the hours of a month and the minutes of its last day.
+
+    Return the bytes that all sums of 13 months would take.
+    """
     first = [one for n in range(60) for one in _moved(minutes[n % 3], MONTH.begin_wall + n * MINUTE)]
     hour, size = coarser(first, HOUR), 0.0
     for width_s, lasted_s, kept_s in ((HOUR, MONTH.lasted_s, HOURS_KEPT_S), (MINUTE, 86400, MINUTES_KEPT_S)):

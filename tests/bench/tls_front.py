@@ -1,7 +1,7 @@
 """Serves TLS in front of plain servers, as a load balancer does.
 
-`python -m tests.bench.tls_front CERTIFICATE PORT HOST...` accepts TLS on TLS_PORT of each host, and passes the data to PORT of the
-same host. It runs until standard input ends.
+`python -m tests.bench.tls_front CERTIFICATE PORT HOST...` accepts TLS on TLS_PORT of each host, and passes
+the data to PORT of the same host. It runs until standard input ends.
 """
 
 import ssl
@@ -46,7 +46,10 @@ async def main(certificate: str, port: str, *hosts: str) -> None:
 
 @contextmanager
 def tls_front_running(place: Path, port: int, hosts: Sequence[str]) -> Iterator[Path]:
-    """Serve TLS in a process of its own during a `with` block. Yield the file of the authority that clients must trust."""
+    """Serve TLS in a process of its own during a `with` block.
+
+    Yield the file of the authority that clients must trust.
+    """
     authority = trustme.CA()
     authority.cert_pem.write_to_path(place / "authority.pem")
     authority.issue_cert(*hosts).private_key_and_cert_chain_pem.write_to_path(place / "front.pem")

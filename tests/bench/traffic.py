@@ -37,7 +37,9 @@ Moment = tuple[float, list[Fact]]
 
 
 def fleet(shards: int) -> Plan:
-    """Return the plan for copies of the shard `us-east` of the demo: 3 senders, 6 receivers and 3 outsiders on each."""
+    """Return the plan for copies of the shard `us-east` of the demo: 3 senders, 6 receivers and 3 outsiders
+    on each.
+    """
     config = demo_config()
     demo = config.shard("us-east")
     copies = tuple(
@@ -68,7 +70,9 @@ def _no_incident(opened_wall: float) -> IncidentId:
 
 
 def traffic(plan: Plan, seconds: int) -> list[tuple[float, Fact]]:
-    """Return all facts of a healthy fleet in order, with the answers to the lookups that the judge asks for."""
+    """Return all facts of a healthy fleet in order, with the answers to the lookups that the judge asks
+    for.
+    """
     nodes = {canary.name: canary.node for canary in plan.canaries}
     waiting = [(at, order, fact) for order, (at, fact) in enumerate(_sent_and_received(plan, seconds))]
     waiting.sort()

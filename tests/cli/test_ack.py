@@ -1,4 +1,6 @@
-"""`canary ack` as a user types it, and what an agent and its peer make of it and of each other's maintenance."""
+"""`canary ack` as a user types it, and what an agent and its peer make of it and of each other's
+maintenance.
+"""
 
 import sqlite3
 import time
@@ -44,7 +46,10 @@ def typed(journal: Path, *words: str):
 
 @asynccontextmanager
 async def running(journal: Path, peer: list[AgentStatus] | None = None):
-    """Run the link of the journal's agent. Its peer answers with the first item of `peer`, if there is one."""
+    """Run the link of the journal's agent.
+
+    Its peer answers with the first item of `peer`, if there is one.
+    """
 
     async def ask(urls, _):
         return [AgentAnswer(urls[0], replace(peer[0], wall=time.time()) if peer else None, "refused")]

@@ -46,7 +46,9 @@ async def test_the_journal_is_kept_unless_the_collector_has_all_traces(tmp_path,
 
 
 async def test_the_traces_of_a_slow_check_are_not_exported(tmp_path):
-    """Its heartbeats were delivered, so the collector would get only some of their traces, and links could lead nowhere."""
+    """Its heartbeats were delivered, so the collector would get only some of their traces, and links could
+    lead nowhere.
+    """
     file = CommandJournal(tmp_path / "journal.sqlite", is_kept=False)
     with Collector() as collector:
         config = replace(demo_config(), traces=Traces(endpoint=collector.endpoint))
@@ -77,7 +79,9 @@ async def test_a_repeated_check_keeps_only_the_journal_of_the_last_failure(tmp_p
 
 @pytest.mark.parametrize(("percentile", "beats"), [(50, CHECK_BEATS), (95, 3), (99, 7)])
 def test_a_check_sends_as_many_heartbeats_as_its_limits_need(percentile, beats):
-    """The demonstration has 18 routes on each shard, and the first heartbeat of each sender does not count."""
+    """The demonstration has 18 routes on each shard, and the first heartbeat of each sender does not
+    count.
+    """
     plan = make_plan(demo_config(), Random(1))
     assert {len(plan.routes_of(load.shard)) for load in plan.loads} == {18}
     assert beats_for(plan, [LatencyLimit(percentile, 0.3)]) == beats

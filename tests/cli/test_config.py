@@ -17,7 +17,8 @@ SECRET = "s" * 32
 def fleet_text(shards: int, url: str = "https://chat.example.com") -> str:
     names = [f"shard-{number}" for number in range(shards)]
     tables = [
-        f'[shards.{name}]\nregion = "eu"\nurl = "{url}"\napi_key = "{name}"\nsecret_env = "SECRET"\nfunctions = ["edit"]\n'
+        f'[shards.{name}]\nregion = "eu"\nurl = "{url}"\napi_key = "{name}"\nsecret_env = "SECRET"\n'
+        'functions = ["edit"]\n'
         'keep_heartbeats = "1d"\n'
         for name in names
     ]

@@ -57,7 +57,10 @@ secret_file = "%s"
 
 
 def test_a_command_uses_the_plan_that_its_options_ask_for(tmp_path: Path):
-    """A path in the configuration is relative to its folder. Only some commands need the secrets of alert destinations."""
+    """A path in the configuration is relative to its folder.
+
+    Only some commands need the secrets of alert destinations.
+    """
     path = tmp_path / "regions.toml"
     path.write_text(FLEET % "none")
     (tmp_path / "secret").write_text("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")

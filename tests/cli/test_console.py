@@ -1,6 +1,6 @@
-"""Tests the width of printed text: it fits a terminal, and elsewhere is never wrapped. Commands are never wrapped.
+"""Tests the width of printed text: it fits a terminal, and elsewhere is never wrapped.
 
-Also the errors that end a command.
+Commands are never wrapped. Also the errors that end a command.
 """
 
 from pathlib import Path

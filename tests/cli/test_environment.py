@@ -1,4 +1,6 @@
-"""An environment variable that a library cannot read is ignored with one line, and does not end the program."""
+"""An environment variable that a library cannot read is ignored with one line, and does not end the
+program.
+"""
 
 import os
 import re

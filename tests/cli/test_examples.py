@@ -1,6 +1,8 @@
-"""Every example in `--help` runs as printed, in a folder that has the files, shards and incidents that the examples name.
+"""Every example in `--help` runs as printed, in a folder that has the files, shards and incidents that the
+examples name.
 
-A command that would connect to something is stopped when it starts its event loop: it has then accepted its arguments.
+A command that would connect to something is stopped when it starts its event loop: it has then accepted its
+arguments.
 """
 
 import io

@@ -1,4 +1,6 @@
-"""`canary maintenance` as a user types it: on the journal of an agent, beside a running one, and with mistakes."""
+"""`canary maintenance` as a user types it: on the journal of an agent, beside a running one, and with
+mistakes.
+"""
 
 import re
 import shlex

@@ -29,12 +29,18 @@ def parsed(parse, value):
         (
             parse_moment,
             "2026-12-24T02:00",
-            '"2026-12-24T02:00" has no time zone; write it like "2026-12-24T02:00Z", "2026-12-24 02:00 Europe/Berlin" or "02:00 UTC"',
+            (
+                '"2026-12-24T02:00" has no time zone; write it like "2026-12-24T02:00Z", '
+                '"2026-12-24 02:00 Europe/Berlin" or "02:00 UTC"'
+            ),
         ),
         (
             parse_moment,
             "soon",
-            '"soon" is not a date and time; write it like "2026-12-24T02:00Z", "2026-12-24 02:00 Europe/Berlin" or "02:00 UTC"',
+            (
+                '"soon" is not a date and time; write it like "2026-12-24T02:00Z", '
+                '"2026-12-24 02:00 Europe/Berlin" or "02:00 UTC"'
+            ),
         ),
         (parse_share, "5%", 0.05),
         (parse_share, "0.05", 0.05),

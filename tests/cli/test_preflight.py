@@ -1,4 +1,7 @@
-"""What is tried before a reload, and by `canary config`. `test_reload.py` tries wrong credentials on a real cluster."""
+"""What is tried before a reload, and by `canary config`.
+
+`test_reload.py` tries wrong credentials on a real cluster.
+"""
 
 from contextlib import asynccontextmanager
 from pathlib import Path

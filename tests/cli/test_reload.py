@@ -1,4 +1,6 @@
-"""A running agent, real processes and signals: it reloads its configuration and does not depend on a reader of its output."""
+"""A running agent, real processes and signals: it reloads its configuration and does not depend on a reader
+of its output.
+"""
 
 import os
 import re

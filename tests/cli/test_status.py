@@ -111,7 +111,10 @@ def test_the_configuration_names_the_agents(tmp_path):
     [
         (
             "",
-            "regions.toml: no agent is configured; give its URL, or set `[agent] peers` or `[metrics] listen`",
+            (
+                "regions.toml: no agent is configured; give its URL, "
+                "or set `[agent] peers` or `[metrics] listen`"
+            ),
         ),
         ('[agent]\npeers = ["x"]', 'regions.toml: line 2: agent.peers: "x" is not a URL'),
     ],

@@ -1,4 +1,6 @@
-"""`canary trace` finds a heartbeat of an incident, and says when the last failed heartbeat is not of the latest one."""
+"""`canary trace` finds a heartbeat of an incident, and says when the last failed heartbeat is not of the
+latest one.
+"""
 
 from pathlib import Path
 
@@ -58,9 +60,9 @@ def test_an_incident_without_a_trace_is_an_error_that_names_it(tmp_path, word, w
 def test_the_last_failed_heartbeat_has_its_age_and_names_a_later_incident(tmp_path):
     said = flat(traced(tmp_path, [failed(heartbeat()), *CHANGES], "--last-failed"))
     assert (
-        " ago, during incident old (undelivered, resolved). It does not belong to the latest incident, new (detached, open)"
-        in said
-    )
+        " ago, during incident old (undelivered, resolved). It does not belong to the latest incident, "
+        "new (detached, open)"
+    ) in said
 
 
 ATTEMPT = refused_attempt()

@@ -33,8 +33,8 @@ def invoke_in_virtual_time(
 ) -> Done:
     """Do the same as `invoke`, with clocks that jump whenever the command waits.
 
-    The command must connect only to closed ports and to `server`, which runs in the same event loop. Any other server would
-    be too late for its timeouts.
+    The command must connect only to closed ports and to `server`, which runs in the same event loop. Any
+    other server would be too late for its timeouts.
     """
     clock, began_wall, run = MockClock(autojump_threshold=0.002), time.time(), trio.run
 

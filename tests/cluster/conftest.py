@@ -104,7 +104,10 @@ def start_shared(state: Path, *arguments: object) -> Up:
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
-    """Stop the shared clusters after the last test of this folder. They would use CPU time while other tests run."""
+    """Stop the shared clusters after the last test of this folder.
+
+    They would use CPU time while other tests run.
+    """
     if nextitem is None or Path(__file__).parent not in nextitem.path.parents:
         while SHARED:
             SHARED.pop().stop()
@@ -112,7 +115,10 @@ def pytest_runtest_teardown(nextitem: pytest.Item | None) -> None:
 
 @pytest.fixture
 def start() -> Iterator[Callable[..., Up]]:
-    """Return `start_cluster`. The clusters that the test leaves behind are stopped, as its addresses are used by other tests."""
+    """Return `start_cluster`.
+
+    The clusters that the test leaves behind are stopped, as its addresses are used by other tests.
+    """
     started: list[Up] = []
 
     def go(state: Path, *arguments: object, **options: Any) -> Up:
@@ -211,7 +217,10 @@ class Cluster:
         return self.call(user, node, "POST", path, {"message": message}, http=http)
 
     def watch(self, client: "Client", channel: str, node: int) -> httpx.Response:
-        """Ask `node` to let the client's websocket watch a channel. The answer contains the state of the channel."""
+        """Ask `node` to let the client's websocket watch a channel.
+
+        The answer contains the state of the channel.
+        """
         return self.call(
             client.user,
             node,
@@ -223,7 +232,10 @@ class Cluster:
 
 
 class Client:
-    """A client with one websocket. `hello` is the first event; `next`, `next_event` and `until` read the following ones."""
+    """A client with one websocket.
+
+    `hello` is the first event; `next`, `next_event` and `until` read the following ones.
+    """
 
     def __init__(
         self,
@@ -301,7 +313,10 @@ def _field(event: dict[str, Any], key: str) -> Any:
 
 @pytest.fixture(scope="session")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster with two regions of three nodes, for all files of this folder. Tests that deploy a build must restore good-1."""
+    """A cluster with two regions of three nodes, for all files of this folder.
+
+    Tests that deploy a build must restore good-1.
+    """
     state = tmp_path_factory.mktemp("shared") / "state"
     up = start_shared(state, "--net", SHARED_NET, "--regions", "us-east,singapore", "--wan-delay-ms", 90)
     cluster = Cluster(up, "us-east")

@@ -12,7 +12,9 @@ def received_ids(client, marker):
 
 
 def test_local_fanout_delivers_only_on_the_accepting_node_but_stores_and_replays(shared, connected, name):
-    """The fault of 9 December 2020: every message is stored and replayed, but two of three receivers do not get it."""
+    """The fault of 9 December 2020: every message is stored and replayed, but two of three receivers do not
+    get it.
+    """
     since = (datetime.fromtimestamp(time.time(), UTC) - timedelta(seconds=60)).isoformat()
     shared.events("deploy", "--build", "local-fanout", "--region", "us-east", "--pause", "0")
     try:

@@ -1,4 +1,6 @@
-"""Each faulty build has exactly its documented fault on a real node, and the delivery log records the truth."""
+"""Each faulty build has exactly its documented fault on a real node, and the delivery log records the
+truth.
+"""
 
 import asyncio
 import json
@@ -41,7 +43,10 @@ class Conversation:
         return answer.json()["message"]["id"]
 
     def received(self, client):
-        """Return the messages that a client receives before a marker event that is sent now. No fault affects the marker."""
+        """Return the messages that a client receives before a marker event that is sent now.
+
+        No fault affects the marker.
+        """
         path = f"/channels/messaging/{self.channel}/event"
         body = {"event": {"type": "marker", "user_id": self.near.user}}
         assert self.cluster.call(None, 1, "POST", path, body).status_code == 201
@@ -86,7 +91,10 @@ def start_conversation(broken, connected, name):
 
 @pytest.fixture(scope="module", autouse=True)
 def late_conversation(broken):
-    """A message that was accepted while node 2 ran late-8s. The last test of this file checks when it was delivered."""
+    """A message that was accepted while node 2 ran late-8s.
+
+    The last test of this file checks when it was delivered.
+    """
     broken.deploy("late-8s", 2)
     channel = broken.make_channel("late")
     client = Client(broken, "late", 2)

@@ -26,7 +26,10 @@ def ago(seconds: float) -> str:
 
 @pytest.fixture
 def pair(shared, connected, name):
-    """Alice on node 1 and Bob on node 2. Both watch one channel, and each watch was requested through node 3."""
+    """Alice on node 1 and Bob on node 2.
+
+    Both watch one channel, and each watch was requested through node 3.
+    """
     alice, bob = connected(shared, name("alice"), 1), connected(shared, name("bob"), 2)
     channel = shared.make_channel(alice.user, bob.user)
     for client in (alice, bob):

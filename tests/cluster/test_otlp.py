@@ -12,7 +12,9 @@ PARENT = "b7ad6b7169203331"
 
 @pytest.fixture
 def collector():
-    """An OTLP receiver: its URL, and the list of received spans as pairs (attributes of the resource, span)."""
+    """An OTLP receiver: its URL, and the list of received spans as pairs (attributes of the resource,
+    span).
+    """
     spans = []
 
     class Handler(BaseHTTPRequestHandler):

@@ -153,7 +153,9 @@ def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the
 
 @pytest.fixture
 def run_here():
-    """Return a function that runs a command in this process, and undo what `up` changes there before it refuses to start."""
+    """Return a function that runs a command in this process, and undo what `up` changes there before it
+    refuses to start.
+    """
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     yield run_cluster
     resource.setrlimit(resource.RLIMIT_NOFILE, limits)

@@ -22,7 +22,9 @@ def sleeper():
 
 
 def write_remains(path, pid, started):
-    """Create what a crashed `up` leaves behind: a directory with an unlocked lock file and a recorded process."""
+    """Create what a crashed `up` leaves behind: a directory with an unlocked lock file and a recorded
+    process.
+    """
     path.mkdir()
     (path / "lock").touch()
     (path / "cluster.json").write_text(json.dumps({"processes": {"n": {"pid": pid, "identity": started}}}))

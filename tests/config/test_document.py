@@ -76,7 +76,7 @@ def test_the_configuration_file_has_priority_over_the_variables():
     assert config.metrics.endpoint is None
 
 
-# --- errors --------------------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ def test_the_keys_of_a_driver_that_cannot_be_loaded_are_not_checked():
     )
 
 
-# --- alerts --------------------------------------------------------------------------------------------------------
+# --- alerts -------------------------------------------------------------------------------------------------
 
 MAIL = 'kind = "email"\nserver = "a:25"\nsender = "a@b.c"\nto = ["a@b.c", "b@b.c"]\n'
 
@@ -243,7 +243,7 @@ def test_an_alert_destination_that_cannot_work_is_an_error(lines: str, problem: 
     assert len(invalid.value.problems) == 1
 
 
-# --- how a shard is reached ----------------------------------------------------------------------------------------
+# --- how a shard is reached ---------------------------------------------------------------------------------
 
 
 def shard_with(lines: str, files: dict[str, str] | None = None, **environ: str) -> Shard:
@@ -337,7 +337,7 @@ def test_an_invalid_proxy_header_or_tls_file_is_reported_without_secrets(line: s
     assert "secret@" not in str(invalid.value)
 
 
-# --- environment variables in values -------------------------------------------------------------------------------
+# --- environment variables in values ------------------------------------------------------------------------
 
 
 def test_variables_are_replaced_in_all_texts():

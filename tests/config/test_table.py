@@ -66,7 +66,7 @@ def changed(before: str, after: str) -> str:
     return SMALL.replace(before, after, 1)
 
 
-# --- what is right -------------------------------------------------------------------------------------------------
+# --- what is right ------------------------------------------------------------------------------------------
 
 
 def test_the_shipped_configuration_is_valid_and_has_the_documented_values():
@@ -93,7 +93,9 @@ def test_a_missing_key_has_its_default():
 
 
 def test_the_defaults_are_those_that_fleets_rely_on():
-    """A changed default changes the load on the chat, or the alerts, of every fleet that leaves out the key."""
+    """A changed default changes the load on the chat, or the alerts, of every fleet that leaves out the
+    key.
+    """
     assert Heartbeats() == Heartbeats(1.0, 5.0, 3.0, 10.0, 5, 180.0)
     assert Detection() == Detection(0.001, 0.5, 30 * 86400.0, 3600.0, 120.0, 10.0)
     assert Traces() == Traces(None, "http/protobuf", 0.1, "http://127.0.0.1:16686/trace/{trace_id}")
@@ -217,7 +219,7 @@ def test_a_control_target_must_be_an_address_that_accepts_connections(control: s
     assert "secret" not in problem.text
 
 
-# --- what is wrong: one error for each mistake, with its place --------------------------------------------------------
+# --- what is wrong: one error for each mistake, with its place ----------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -313,7 +315,10 @@ def test_a_name_with_a_dot_is_an_error(table: str):
 def test_a_chat_url_with_more_than_a_path_is_an_error(part: str):
     url = f"http://10.0.0.1{part}"
     assert problems(changed("http://10.0.0.1", url)) == [
-        f'line 9: shards.east.nodes.east-1: "{url}" must end before its `?` or `#`, because canary appends paths to it'
+        (
+            f'line 9: shards.east.nodes.east-1: "{url}" must end before its `?` or `#`, '
+            "because canary appends paths to it"
+        )
     ]
 
 
@@ -400,7 +405,8 @@ def test_a_shard_that_its_own_region_does_not_watch_would_have_no_sender():
 
 def test_a_node_name_belongs_to_one_shard():
     text = SMALL.replace('["east"]', '["east", "west"]') + (
-        "[shards.west]\nregion = 'east'\napi_key = 'k'\nsecret_env = 'EAST_SECRET'\nnodes = { east-1 = 'http://a' }\n"
+        "[shards.west]\nregion = 'east'\napi_key = 'k'\nsecret_env = 'EAST_SECRET'\n"
+        "nodes = { east-1 = 'http://a' }\n"
     )
     assert problems(text) == [
         "line 15: shards.west.nodes.east-1: duplicate name: shard `east` has a node of this name"
@@ -428,7 +434,7 @@ def test_all_errors_are_reported_at_once_in_the_order_of_the_file():
     ]
 
 
-# --- secrets -------------------------------------------------------------------------------------------------------
+# --- secrets ------------------------------------------------------------------------------------------------
 
 
 def test_a_secret_comes_from_the_environment_or_a_file_without_its_white_space():
@@ -498,15 +504,24 @@ def test_a_secret_appears_in_no_repr_and_no_text():
     [
         (
             'secret = "hunter2"',
-            "line 6: shards.east.secret: a secret must not be in this file; use `secret_env` or `secret_file`",
+            (
+                "line 6: shards.east.secret: a secret must not be in this file; "
+                "use `secret_env` or `secret_file`"
+            ),
         ),
         (
             'secret = "hunter2"\nsecret_env = "EAST_SECRET"',
-            "line 6: shards.east.secret: a secret must not be in this file; use `secret_env` or `secret_file`",
+            (
+                "line 6: shards.east.secret: a secret must not be in this file; "
+                "use `secret_env` or `secret_file`"
+            ),
         ),
         (
             'secret_env = "hunter2"',
-            "line 6: shards.east.secret_env: must be the name of an environment variable, such as US_EAST_SECRET",
+            (
+                "line 6: shards.east.secret_env: must be the name of an environment variable, "
+                "such as US_EAST_SECRET"
+            ),
         ),
         ('secret_env = ""', "line 6: shards.east.secret_env: is empty"),
         (
@@ -549,7 +564,7 @@ def test_a_secret_file_without_a_secret_is_refused(read_file, why: str):
         parse(text, {}, read_file, DRIVERS)
 
 
-# --- anything ------------------------------------------------------------------------------------------------------
+# --- anything -----------------------------------------------------------------------------------------------
 
 
 @given(st.text(max_size=40), st.integers(0, len(SMALL)), st.integers(0, 60))
@@ -570,7 +585,7 @@ def test_an_unknown_key_is_an_error_in_every_table(table):
     assert problems(f"{SMALL}\n[{table}]\nodd = 1\n") == [f"line 13: {table}.odd: unknown key"]
 
 
-# --- alerts ------------------------------------------------------------------------------------------------------------
+# --- alerts -------------------------------------------------------------------------------------------------
 
 KEY = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 TOLD = {
@@ -589,7 +604,9 @@ def told(text: str) -> Alerts:
 
 
 def mistakes(text: str) -> list[str]:
-    """Return the errors in these lines, without line numbers, which would count from the start of the whole file."""
+    """Return the errors in these lines, without line numbers, which would count from the start of the whole
+    file.
+    """
     found = problems(SMALL + text, TOLD)
     assert all(problem.startswith("line ") for problem in found)
     return [problem.partition(": ")[2] for problem in found]
@@ -719,7 +736,10 @@ MAIL = 'kind = "email"\nserver = "a:25"\nsender = "a@b.c"\nto = ["a@b.c"]\n'
         ('kind = "alertmanager"\nurl = "http://a"\ntoken_env = "LINES"', "alerts.x.token_env: must be of ASCII letters and signs, on one line"),
         ('kind = "alertmanager"\nurl = "http://a"\nuser = "me"', "alerts.x.user: needs its password: give `token_env` or `token_file`"),
         ('kind = "webhook"\nurl = "http://a"', "alerts.x.secret: missing secret: give either `secret_env` or `secret_file`"),
-        ('kind = "webhook"\nurl = "http://a"\nsecret_env = "TOKEN"', 'alerts.x.secret_env: must be at least 24 bytes in base64; make one with: echo "whsec_$(openssl rand -base64 32)"'),
+        ('kind = "webhook"\nurl = "http://a"\nsecret_env = "TOKEN"', (
+'alerts.x.secret_env: must be at least 24 bytes in base64; make one with: '
+'echo "whsec_$(openssl rand -base64 32)"'
+)),
         ('kind = "slack"\nurl = "https://chat.example.com/services/hush"', "alerts.x.url: a secret must not be in this file; use `url_env` or `url_file`"),
         ('kind = "slack"\nurl_env = "TOKEN"', "alerts.x.url_env: its content is not a URL"),
         ('kind = "heartbeat"\nurl = "hook"', 'alerts.x.url: "hook" is not a URL; write it like'),
@@ -743,7 +763,10 @@ def test_alertmanager_gets_the_operators_labels_but_keeps_those_of_canary():
         assert mistake == f"alerts.x.labels.{name}: canary sets this label itself; {remedy}"
     assert mistakes(start + 'severity = "info"\nmy-team = "chat"\n') == [
         "alerts.x.labels.severity: canary sets this label itself; choose its value with the key `severity`",
-        "alerts.x.labels.my-team: a label's name is made of letters, digits and `_`, and begins with no digit",
+        (
+            "alerts.x.labels.my-team: a label's name is made of letters, digits and `_`, "
+            "and begins with no digit"
+        ),
     ]
 
 

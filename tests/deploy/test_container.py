@@ -53,7 +53,10 @@ def pins(path: Path) -> dict[str, frozenset[str]]:
 
 
 def test_production_installs_a_subset_of_the_tested_packages():
-    """Versions and hashes are those of the lock file for the tests. Test tools and the packages of the cluster are not included."""
+    """Versions and hashes are those of the lock file for the tests.
+
+    Test tools and the packages of the cluster are not included.
+    """
     tested, run = pins(ROOT / "requirements.lock"), pins(DEPLOY / "requirements.lock")
     assert run.items() <= tested.items()
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

@@ -98,7 +98,10 @@ def test_jaeger_is_downloaded_if_its_checksum_fits_and_built_if_there_is_no_down
     for package in ("jaeger-2.12.0-linux-amd64", "jaeger-2.12.0-linux-arm64"):
         with tarfile.open(archive := tmp_path / f"{package}.tar.gz", "w:gz") as files:
             files.add(tmp_path / "program", f"{package}/jaeger")
-        sums += f"{hashlib.sha256(archive.read_bytes() if release == 'intact' else b'').hexdigest()} *{archive.name}\n"
+        sums += (
+            f"{hashlib.sha256(archive.read_bytes() if release == 'intact' else b'').hexdigest()} "
+            f"*{archive.name}\n"
+        )
     if release != "missing":
         (tmp_path / "jaeger-2.12.0.sha256sum.txt").write_text(sums)
     (checksum,) = re.findall(r'checksum="(.*)"', (ROOT / "tools/jaeger.py").read_text())

@@ -21,7 +21,10 @@ OF_KUBERNETES = [
     for path in sorted(KUBERNETES.rglob("*.yaml"))
     if path.name not in ("kustomization.yaml", "servicemonitor.yaml", "prometheusrule.yaml")
 ]
-"""The excluded files belong to kustomize and to the Prometheus operator. Kubernetes has no schemas for them."""
+"""The excluded files belong to kustomize and to the Prometheus operator.
+
+Kubernetes has no schemas for them.
+"""
 
 AGENT, CRONJOB = KUBERNETES / "agent/deployment.yaml", KUBERNETES / "scheduled/cronjob.yaml"
 POLICY = KUBERNETES / "agent/networkpolicy.yaml"
@@ -110,7 +113,9 @@ def test_service_and_monitor_select_the_agent_by_its_labels_and_port():
 
 
 def admitted_ports(namespace: str, name: str) -> set[str]:
-    """Return the ports to which the policy in the namespace `default` admits a pod with this `app.kubernetes.io/name`."""
+    """Return the ports to which the policy in the namespace `default` admits a pod with this
+    `app.kubernetes.io/name`.
+    """
 
     def selects(source: Any) -> bool:
         labels = source.get("namespaceSelector", {}).get("matchLabels", {})

@@ -1,4 +1,7 @@
-"""Check the units with systemd's own tools. Without `systemd-analyze`, the tests are skipped with a message in capitals."""
+"""Check the units with systemd's own tools.
+
+Without `systemd-analyze`, the tests are skipped with a message in capitals.
+"""
 
 import shutil
 import subprocess
@@ -13,7 +16,10 @@ UNITS = DEPLOY / "systemd"
 SERVICES = sorted(UNITS.glob("*.service"))
 TIMER = UNITS / "canary-scheduled.timer"
 EXPOSURE_MAX = 20
-"""Maximum exposure out of 100, as `systemd-analyze security` rates it. The rest is network access, which canary needs."""
+"""Maximum exposure out of 100, as `systemd-analyze security` rates it.
+
+The rest is network access, which canary needs.
+"""
 
 pytestmark = [
     pytest.mark.e2e,
@@ -33,7 +39,10 @@ def installed(tmp_path: Path) -> Path:
 
 
 def verify(*units: Path) -> list[str]:
-    """Return the complaints of `systemd-analyze verify`, one per line. Its exit code covers only some of them."""
+    """Return the complaints of `systemd-analyze verify`, one per line.
+
+    Its exit code covers only some of them.
+    """
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", *units], capture_output=True, text=True, timeout=HANG_S
     )
@@ -60,7 +69,9 @@ def test_a_service_is_hardened(unit):
 
 @pytest.mark.parametrize("unit", SERVICES, ids=lambda unit: unit.name)
 def test_a_service_can_compare_its_clock_with_that_of_other_agents(unit):
-    """systemd adds or removes the calls of each line in order, and `ProtectClock` removes those of the group `@clock`."""
+    """systemd adds or removes the calls of each line in order, and `ProtectClock` removes those of the group
+    `@clock`.
+    """
     lines = [line for line in unit.read_text().splitlines() if line.startswith("SystemCallFilter=")]
     group = subprocess.run(
         ["systemd-analyze", "syscall-filter", "@clock"], capture_output=True, text=True

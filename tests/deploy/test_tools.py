@@ -45,7 +45,9 @@ def test_kustomize_builds_every_object(name, kinds):
 
 
 def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting_rules(tmp_path):
-    """The third region and the second agent of the first one are copies of a folder, made as the how-to describes."""
+    """The third region and the second agent of the first one are copies of a folder, made as the how-to
+    describes.
+    """
     shutil.copytree(KUBERNETES, tmp_path / "deploy/kubernetes")
     how_to = (ROOT / "docs/howto/kubernetes.md").read_text()
     copying = re.findall(r"^    ((?:cp|sed) .*deploy/kubernetes/asia.*)$", how_to, re.MULTILINE)

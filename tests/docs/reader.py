@@ -1,11 +1,13 @@
 """Runs the commands on a page of the documentation, and compares their output with the page.
 
-Only fenced blocks that begin with ```console are run. Commands that cannot run here are in blocks that begin with ```sh.
+Only fenced blocks that begin with ```console are run. Commands that cannot run here are in blocks that begin
+with ```sh.
 
     ```console                      A line with `$ ` is run in the folder of a fresh checkout, to its end.
     $ canary check      # exit 1    It must succeed, or exit with the code in the comment.
     us-east-2    ✕ 0%   28 ms       The output must have these lines in this order. Numbers, times, ids
-    ...                             and bars may differ. `...` matches any text, and on its own line any lines.
+    ...                             and bars may differ. `...` matches any text, and on its own line any
+                                    lines.
     ```
 
     ```console terminal=cluster     Another terminal. Its last command runs in the background, and the lines
@@ -14,7 +16,8 @@ Only fenced blocks that begin with ```console are run. Commands that cannot run 
     ```
 
     ```console terminal=cluster     Without a command: wait for more of its output.
-    ^C                              Ctrl-C, after which it must end. At the end of the page every terminal gets it.
+    ^C                              Ctrl-C, after which it must end. At the end of the page every terminal
+                                    gets it.
     ```
 
 `cd`, `export`, `set` and `.` take effect for the rest of the page in the same terminal.
@@ -64,7 +67,10 @@ MAY_BE = {
 
 
 class Astray(AssertionError):
-    """Raised if a command does not do what the page shows. Has the place, the line of the page and the real output."""
+    """Raised if a command does not do what the page shows.
+
+    Has the place, the line of the page and the real output.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +170,10 @@ class Terminal:
 
 
 def follow(page: Path, place: Path) -> None:
-    """Run the commands of `page` in the folder `place`. Raises Astray at the first difference from the page."""
+    """Run the commands of `page` in the folder `place`.
+
+    Raises Astray at the first difference from the page.
+    """
     environ = os.environ | {"COLUMNS": str(COLUMNS), "TERM": "xterm-256color", "PYTHONUNBUFFERED": "1"}
     open_now: dict[str, Terminal] = {}
     held: dict[str, list[str]] = {}

@@ -1,4 +1,6 @@
-"""The server in the how-to runs unchanged, and gives the decision of the gate in the body or in the HTTP status."""
+"""The server in the how-to runs unchanged, and gives the decision of the gate in the body or in the HTTP
+status.
+"""
 
 import json
 import os
@@ -25,7 +27,10 @@ test "$build" = broken && exit 70
 echo '{{"answer": "'"$build"'"}}'
 case $build in good) exit 0;; bad) exit 1;; *) exit 3;; esac
 """
-"""A stand-in for `canary gate`, whose answer depends on the name of the candidate. It counts its calls, and a file can hold up one answer."""
+"""A stand-in for `canary gate`, whose answer depends on the name of the candidate.
+
+It counts its calls, and a file can hold up one answer.
+"""
 
 
 @pytest.fixture

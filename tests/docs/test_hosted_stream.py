@@ -1,4 +1,6 @@
-"""The how-to on Stream: its configuration is valid, and the bill on the page is the one that `canary config` prints."""
+"""The how-to on Stream: its configuration is valid, and the bill on the page is the one that `canary config`
+prints.
+"""
 
 import re
 

@@ -1,4 +1,6 @@
-"""The commands of the documentation have the results on the page, and the test that checks it detects differences."""
+"""The commands of the documentation have the results on the page, and the test that checks it detects
+differences.
+"""
 
 import os
 import re
@@ -108,7 +110,9 @@ def test_every_command_of_the_readme_that_is_not_run_has_a_reason():
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """Return a new folder with the files of this repository and the Python environment that `make` creates."""
+    """Return a new folder with the files of this repository and the Python environment that `make`
+    creates.
+    """
     place = tmp_path / "canary"
     listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     for name in subprocess.run(listed, cwd=ROOT, capture_output=True, check=True).stdout.split(b"\0"):

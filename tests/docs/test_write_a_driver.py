@@ -1,4 +1,6 @@
-"""The how-to about drivers quotes its example driver, and the example package is found once it is installed."""
+"""The how-to about drivers quotes its example driver, and the example package is found once it is
+installed.
+"""
 
 import ast
 import subprocess

@@ -150,7 +150,9 @@ Handler = Callable[[trio.abc.HalfCloseableStream], Awaitable[None]]
 
 
 class OddNetwork:
-    """A network whose answers the test chooses: `websocket` serves each stream, `rest` answers each request."""
+    """A network whose answers the test chooses: `websocket` serves each stream, `rest` answers each
+    request.
+    """
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.nursery = nursery
@@ -199,7 +201,8 @@ def websocket_that_says(
     asked: list[dict[str, str]] | None = None,
     headers: Iterable[tuple[str, str]] = (),
 ) -> Handler:
-    """Return a handler for a websocket that sends a hello and the frames, then only answers pings, as any server does.
+    """Return a handler for a websocket that sends a hello and the frames, then only answers pings, as any
+    server does.
 
     Received frames are added to `heard`, and the parameters in the URL of each handshake to `asked`.
     `headers` are added to its answer.
@@ -248,7 +251,9 @@ async def odd_driver(odd):
 
 @pytest.fixture
 def opened(network):
-    """Return a function that opens a driver on the network in memory, with some fields of the shard replaced."""
+    """Return a function that opens a driver on the network in memory, with some fields of the shard
+    replaced.
+    """
 
     def make(**changed):
         return open_driver(replace(SHARD, **changed), FLEET, 1.0, network)

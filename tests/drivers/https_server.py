@@ -10,7 +10,10 @@ NOT_FOUND = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r
 
 
 class HttpsServer:
-    """An HTTPS server for the hosts 127.0.0.1 and chat.example. `use` makes a new authority and a certificate from it."""
+    """An HTTPS server for the hosts 127.0.0.1 and chat.example.
+
+    `use` makes a new authority and a certificate from it.
+    """
 
     def __init__(self) -> None:
         self.url = ""

@@ -35,13 +35,18 @@ def refused(status: int, code: str, **more: object) -> httpx.Response:
 
 
 def at_path(part: str, answer: httpx.Response | None) -> Callable[[httpx.Request], httpx.Response | None]:
-    """Return a function for `Homeserver.odd` that gives this answer to the requests whose path contains `part`."""
+    """Return a function for `Homeserver.odd` that gives this answer to the requests whose path contains
+    `part`.
+    """
     return lambda request: answer if part in request.url.path else None
 
 
 @dataclass
 class Homeserver:
-    """A homeserver with the calls that the driver uses. It has several processes, some of which may have old data."""
+    """A homeserver with the calls that the driver uses.
+
+    It has several processes, some of which may have old data.
+    """
 
     name: str = "canary.test"
     secret: str = field(default_factory=SHARD.secret.reveal)

@@ -119,7 +119,10 @@ async def test_a_redirect_is_reported_with_its_target_and_not_followed(serve, ca
     assert isinstance(looking, LookFailed)
     shown = target.format(there=there.url)
     assert {str(error) for error in raised} == {
-        f"{there.url}/x redirects to {shown}, and redirects are not followed; configure the address of the chat itself"
+        (
+            f"{there.url}/x redirects to {shown}, and redirects are not followed; "
+            "configure the address of the chat itself"
+        )
     }
 
 

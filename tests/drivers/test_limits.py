@@ -1,4 +1,6 @@
-"""The readers of data from outside: each has a limit, and ten times the data costs about ten times as much."""
+"""The readers of data from outside: each has a limit, and ten times the data costs about ten times as
+much.
+"""
 
 import time
 

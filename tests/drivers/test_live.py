@@ -66,7 +66,7 @@ async def opened(**options) -> tuple[Link, DatedConnection]:
     return link, websocket
 
 
-# --- times -------------------------------------------------------------------------------------------------------
+# --- times --------------------------------------------------------------------------------------------------
 
 
 def centrifugo(websocket: DatedConnection, canary) -> CentrifugoSession:
@@ -158,7 +158,7 @@ async def test_an_xmpp_stream_can_be_read_by_an_async_function():
     assert (heard, str(xml.ending)) == ([("1", 41.5), ("2", 41.5)], "the connection broke")
 
 
-# --- how much is kept --------------------------------------------------------------------------------------------
+# --- how much is kept ---------------------------------------------------------------------------------------
 
 
 async def test_reading_stops_with_the_sixteenth_unread_message_and_goes_on_when_one_is_taken():
@@ -217,7 +217,7 @@ def test_the_end_of_a_remembered_message_is_another_message():
     assert [recent.find(message) for message in (b"teen", b"", b"eighteen")] == [None, None, "seen"]
 
 
-# --- signs of life -----------------------------------------------------------------------------------------------
+# --- signs of life ------------------------------------------------------------------------------------------
 
 
 class QuietSession(LiveSession):
@@ -328,7 +328,9 @@ CLOSED_BY_CHAT = b"\x88\x02\x03\xe9"  # code 1001
 @pytest.mark.parametrize("end", [b"", CLOSED_BY_CHAT])
 @pytest.mark.parametrize("is_read_before", [False, True])
 async def test_a_session_ends_within_a_second_of_its_connection(autojump_clock, end, is_read_before):
-    """Also if the chat leaves the connection open after its close frame, or closes it before the receipts are read."""
+    """Also if the chat leaves the connection open after its close frame, or closes it before the receipts are
+    read.
+    """
     link, websocket = await opened()
     session = QuietSession(websocket)
     session._start()
@@ -369,7 +371,7 @@ async def test_a_message_within_a_divided_message_breaks_the_protocol(autojump_c
     assert ended.value.sent.code == 1002
 
 
-# --- frames that real clients drop -------------------------------------------------------------------------------
+# --- frames that real clients drop --------------------------------------------------------------------------
 
 
 def divided(message: bytes, opcode: int) -> bytes:

@@ -1,4 +1,6 @@
-"""How the canaries of one shard connect: directly or through its proxy, with its headers and its TLS files."""
+"""How the canaries of one shard connect: directly or through its proxy, with its headers and its TLS
+files.
+"""
 
 import os
 import socket
@@ -264,7 +266,10 @@ async def test_a_renewed_client_certificate_is_used_without_a_restart(server, tm
 
 @pytest.fixture
 def strict_server(tmp_path):
-    """The URL of a server in a thread that demands a client certificate. OpenSSL itself sends its alerts, trio discards them."""
+    """The URL of a server in a thread that demands a client certificate.
+
+    OpenSSL itself sends its alerts, trio discards them.
+    """
     authority, context = new_authority(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

@@ -1,4 +1,6 @@
-"""Which errors of the operating system are this machine's own fault, raw and as trio, httpcore and httpx wrap them."""
+"""Which errors of the operating system are this machine's own fault, raw and as trio, httpcore and httpx wrap
+them.
+"""
 
 import errno
 import os

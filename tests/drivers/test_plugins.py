@@ -37,7 +37,9 @@ url = "http://a"
 
 @pytest.fixture
 def install(tmp_path: Path, monkeypatch):
-    """Return a function that installs another package's driver as pip would: a module, and metadata with an entry point."""
+    """Return a function that installs another package's driver as pip would: a module, and metadata with an
+    entry point.
+    """
 
     def put(name: str, source: str) -> None:
         (tmp_path / f"{name}_driver.py").write_text(source)

@@ -1,4 +1,6 @@
-"""Tokens are signed with any secret that a chat accepts, or come from a program, whose failures name the program."""
+"""Tokens are signed with any secret that a chat accepts, or come from a program, whose failures name the
+program.
+"""
 
 import errno
 import os
@@ -41,7 +43,7 @@ def test_a_secret_that_is_a_private_key_is_reported(context):
     assert "ABC" not in str(refused.value)
 
 
-# --- tokens from a program -----------------------------------------------------------------------------------------
+# --- tokens from a program ----------------------------------------------------------------------------------
 
 KEY = "k" * 32
 
@@ -156,7 +158,10 @@ async def test_a_program_that_failed_runs_again_after_a_pause_that_grows(issued,
 
 
 async def test_only_so_many_programs_run_at_a_time(issued, tmp_path, mock_clock):
-    """Each program waits until all that may run have begun. The clock stands still, so none of them times out."""
+    """Each program waits until all that may run have begun.
+
+    The clock stands still, so none of them times out.
+    """
     full = f"until [ $(grep -c + {tmp_path}/steps) -ge {COMMANDS_MAX} ]; do sleep 0.02; done"
     tokens = issued(f"echo + >> {tmp_path}/steps; {full}; sleep 0.2; echo - >> {tmp_path}/steps")
 

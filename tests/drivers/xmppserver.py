@@ -1,7 +1,7 @@
 """An XMPP server over websockets or TCP with the features that a canary uses, and a network that leads to it.
 
-Each account is alone on its connection: what it sends to itself comes back. There is no archive. `odd` changes an
-answer.
+Each account is alone on its connection: what it sends to itself comes back. There is no archive. `odd`
+changes an answer.
 """
 
 import ssl
@@ -167,7 +167,10 @@ class Connection:
             self._server.passwords[account] = password
             yield f'<iq xmlns="jabber:client" type="result" id="{name}"/>'
         elif question.tag == "{urn:ietf:params:xml:ns:xmpp-bind}bind":
-            bound = f'<bind xmlns="{question.tag[1:-5]}"><jid>{self._account}@chat.test/{self._number}</jid></bind>'
+            bound = (
+                "<bind "
+                f'xmlns="{question.tag[1:-5]}"><jid>{self._account}@chat.test/{self._number}</jid></bind>'
+            )
             yield f'<iq xmlns="jabber:client" type="result" id="{name}">{bound}</iq>'
         elif question.tag == "{jabber:iq:version}query" and self._server.version:
             version = f'<query xmlns="jabber:iq:version"><version>{self._server.version}</version></query>'
@@ -175,7 +178,10 @@ class Connection:
         elif question.tag == "{http://jabber.org/protocol/muc#owner}query":
             yield f'<iq xmlns="jabber:client" type="result" id="{name}"/>'
         else:
-            yield f'<iq xmlns="jabber:client" type="error" id="{name}"><error><service-unavailable/></error></iq>'
+            yield (
+                '<iq xmlns="jabber:client" type="error" '
+                f'id="{name}"><error><service-unavailable/></error></iq>'
+            )
 
     def _enable(self, _: Element) -> Iterator[str]:
         self.taken = 0

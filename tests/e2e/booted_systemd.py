@@ -1,7 +1,8 @@
 """Runs the real systemd as the first process of a small system of its own, for the units in deploy/systemd/.
 
-The system has namespaces for processes, mounts and control groups. Its folders are empty, except for /usr of this machine, which it
-cannot change. It shares this machine's network, so that its services reach a test cluster.
+The system has namespaces for processes, mounts and control groups. Its folders are empty, except for /usr of
+this machine, which it cannot change. It shares this machine's network, so that its services reach a test
+cluster.
 """
 
 import os
@@ -80,8 +81,8 @@ class Systemd:
 def systemd_running(canary: Path, files: Mapping[str, str]) -> Iterator[Systemd]:
     """Boot a system for the block, and end all its processes after it.
 
-    `canary` is a folder that the system has as /opt/canary. `files` are files in its /etc: path -> text. Skips the test if this
-    machine cannot do it.
+    `canary` is a folder that the system has as /opt/canary. `files` are files in its /etc: path -> text.
+    Skips the test if this machine cannot do it.
     """
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory()))

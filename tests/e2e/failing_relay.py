@@ -1,4 +1,6 @@
-"""TCP relays that can fail: `Relays` runs them in a thread, and `Relay.mode` sets how each of them treats its connections."""
+"""TCP relays that can fail: `Relays` runs them in a thread, and `Relay.mode` sets how each of them treats its
+connections.
+"""
 
 import asyncio
 import threading

@@ -1,7 +1,7 @@
 """Runs the real `canary` and injects faults into its process: python faulty_agent.py ORDERS WORDS...
 
-WORDS are the arguments of `canary`. A test injects a fault by appending a line to the file ORDERS. Those that are there at the start
-are injected before the agent starts:
+WORDS are the arguments of `canary`. A test injects a fault by appending a line to the file ORDERS. Those that
+are there at the start are injected before the agent starts:
 
     clock SECONDS    set the wall clock of the process wrong by this time
     busy SECONDS     block the Python interpreter for about this time, or longer on a busy machine
@@ -70,7 +70,10 @@ def keep_injecting(orders: Iterable[str]) -> None:
 
 
 def _measure() -> float:
-    """Return the steps of `be_busy` per second of CPU time. Wall time would depend on the load of the machine."""
+    """Return the steps of `be_busy` per second of CPU time.
+
+    Wall time would depend on the load of the machine.
+    """
     began_s = time.thread_time()
     sum(range(5_000_000))
     return 5_000_000 / (time.thread_time() - began_s)

@@ -1,7 +1,9 @@
-"""A network namespace for an agent, with one link to the host that tests can cut, and host names that tests can remove.
+"""A network namespace for an agent, with one link to the host that tests can cut, and host names that tests
+can remove.
 
-As a program, `python isolated_network.py PORT:HOST:PORT...` forwards ports at the host's end of the link to the nodes of a cluster.
-The forwarding is needed because the nodes listen in 127.0.0.0/8, which cannot be reached from another namespace.
+As a program, `python isolated_network.py PORT:HOST:PORT...` forwards ports at the host's end of the link to
+the nodes of a cluster. The forwarding is needed because the nodes listen in 127.0.0.0/8, which cannot be
+reached from another namespace.
 """
 
 import asyncio
@@ -42,7 +44,10 @@ def set_host_names(*names: str) -> None:
 
 @contextmanager
 def namespace() -> Iterator[None]:
-    """Create the namespace and the link for the block. Skips the test if this user may not create a namespace."""
+    """Create the namespace and the link for the block.
+
+    Skips the test if this user may not create a namespace.
+    """
     with ExitStack() as undo:
         try:
             run("ip", "netns", "add", NAME)

@@ -81,8 +81,9 @@ def prometheus(
 ) -> Iterator[Prometheus]:
     """Run Prometheus during the block, with its files in `place`. It scrapes the ports `agents`.
 
-    With `native=True` it is the newer one of `tools/prometheus.py`, which stores native histograms and accepts pushed metrics. Otherwise
-    it is Debian's, and stores classic histograms. A second run in the same place continues with the stored samples.
+    With `native=True` it is the newer one of `tools/prometheus.py`, which stores native histograms and
+    accepts pushed metrics. Otherwise it is Debian's, and stores classic histograms. A second run in the same
+    place continues with the stored samples.
     """
     port = port or free_ports(1)[0]
     config, url = place / "prometheus.yml", f"http://127.0.0.1:{port}"

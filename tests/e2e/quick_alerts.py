@@ -1,4 +1,6 @@
-"""Runs the real `canary`, whose alerts in Alertmanager are repeated and expire after seconds instead of minutes: python quick_alerts.py WORDS..."""
+"""Runs the real `canary`, whose alerts in Alertmanager are repeated and expire after seconds instead of
+minutes: python quick_alerts.py WORDS...
+"""
 
 from functools import partial
 

@@ -1,4 +1,6 @@
-"""Shows the recorded events of a play of the catalogue on each surface of canary, and computes the availability from the cluster's log."""
+"""Shows the recorded events of a play of the catalogue on each surface of canary, and computes the
+availability from the cluster's log.
+"""
 
 import io
 import json
@@ -119,7 +121,8 @@ class Play:
         return [surface for surface, is_healthy in found.items() if is_healthy]
 
     def _is_healthy_in_check(self) -> bool:
-        # A check from the onset to the page, which waits for the results of its heartbeats. Only a limit makes it judge latencies.
+        # A check from the onset to the page, which waits for the results of its heartbeats. Only a limit
+        # makes it judge latencies.
         last = self.until_paged[-1]
         onset_at = last.incident.onset_wall - self.offset_s if isinstance(last, IncidentChanged) else -inf
         onset_at -= 1e-5  # wall times are rounded, which must not cut off the failure that dates the onset
@@ -157,7 +160,9 @@ class Play:
         return any(tiers[shard,] == 0 for shard in self.fault.shards)
 
     def availabilities(self) -> tuple[float, float]:
-        """Return the availability of the whole play as the running agent has counted it, and as a report does."""
+        """Return the availability of the whole play as the running agent has counted it, and as a report
+        does.
+        """
         with follow(self.journal) as journal:
             begin_wall, end_wall = (self.events[place].at + self.offset_s for place in (0, -1))
             report = span_report(journal, TimeSpan(begin_wall - 1.0, end_wall))
@@ -166,8 +171,8 @@ class Play:
     def true_availability(self, logs: Iterable[Path]) -> float:
         """Return the availability of the whole play by the log of its cluster, which is one of `logs`.
 
-        The log lacks what never reached a node and what a node answered. So the events give the schedule, the unanswered sends,
-        and the deliveries that a busy machine kept the agent from watching.
+        The log lacks what never reached a node and what a node answered. So the events give the schedule, the
+        unanswered sends, and the deliveries that a busy machine kept the agent from watching.
         """
         config, canaries = self.plan.config, {one.name: one for one in self.plan.canaries}
         sent = {one.heartbeat.id: one.heartbeat for one in self.events if isinstance(one, Sent)}
@@ -273,7 +278,9 @@ class ClusterLog:
         return not (before[-1]["fault"] == "stall" and is_healed_in_time)
 
     def is_replaced(self, user: str, wall: float, config: Config, run_wall: float) -> bool:
-        """Return True during a short restart, unless the user has often lost its session since the run began at `run_wall`."""
+        """Return True during a short restart, unless the user has often lost its session since the run began
+        at `run_wall`.
+        """
         return any(
             begin - config.heartbeat.pause_allowance_s < wall < end < begin + config.detection.session_down_s
             and sum(max(run_wall, begin - LOSSES_WITHIN_S) < t < begin for t in self._losses[user])

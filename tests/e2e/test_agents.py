@@ -44,7 +44,10 @@ def test_a_machine_whose_clock_is_wrong_is_named_and_causes_no_page(cluster, tmp
         right, wrong = agents
         named = wrong.wait_event("clock")
         assert re.fullmatch(
-            rf"the clock of this machine is about [234] s {'ahead of' if wrong_s > 0 else 'behind'} the clocks of 6 chat servers",
+            (
+                rf"the clock of this machine is about [234] s {'ahead of' if wrong_s > 0 else 'behind'} the "
+                r"clocks of 6 chat servers"
+            ),
             named["reason"],
         )
         for agent in agents:  # heartbeats of the other agent that were sent after that are judged
@@ -56,7 +59,10 @@ def test_a_machine_whose_clock_is_wrong_is_named_and_causes_no_page(cluster, tmp
 
 
 def test_agents_without_the_secret_judge_each_others_messages(cluster, tmp_path):
-    """A program has a token for each user. The first agent creates the channels of both shards, also that of the other region."""
+    """A program has a token for each user.
+
+    The first agent creates the channels of both shards, also that of the other region.
+    """
     tokens = tmp_path / "tokens"
     tokens.mkdir()
     names = [
@@ -122,6 +128,8 @@ def agent_running(
 
 
 def remote_since(agent: Running, wall: float) -> int:
-    """Return how many heartbeats of other agents were delivered everywhere, by results that are newer than this Unix time."""
+    """Return how many heartbeats of other agents were delivered everywhere, by results that are newer than
+    this Unix time.
+    """
     found = [event for event in agent.events("closed") if event["remote"] and event["wall"] > wall]
     return sum({one["verdict"] for one in event["settled"]} == {"delivered"} for event in found)

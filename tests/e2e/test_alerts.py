@@ -1,4 +1,6 @@
-"""Tests alerts with the real Alertmanager, and the time from the page of a real agent to the accepted webhook."""
+"""Tests alerts with the real Alertmanager, and the time from the page of a real agent to the accepted
+webhook.
+"""
 
 import json
 import re
@@ -69,9 +71,11 @@ def alertmanagers(
     interval_s: int = GROUP_INTERVAL_S,
     port: int = 0,
 ) -> Iterator[list[str]]:
-    """Run an Alertmanager cluster with the shipped configuration during the block, and yield the URLs of its members.
+    """Run an Alertmanager cluster with the shipped configuration during the block, and yield the URLs of its
+    members.
 
-    `port` is that of the first member, or 0 for any."""
+    `port` is that of the first member, or 0 for any.
+    """
     config = folder / "alertmanager.yml"
     config.write_text(shortened(ROUTE.read_text(), receiver.url, interval_s))
     ports = free_ports(2 * count)
@@ -155,7 +159,9 @@ class Sighting:
 
 
 async def see(folder: Path, alerts: Alerts, sighting: Sighting, done: trio.Event) -> None:
-    """Act like an agent that reports the fault, with an incident of its own, and then runs until `done` is set."""
+    """Act like an agent that reports the fault, with an incident of its own, and then runs until `done` is
+    set.
+    """
     region = sighting.region
     journal_path, origin = folder / f"{region}.journal", NotificationOrigin("demo", region, is_alone=False)
     with open_journal(journal_path, "demo", 0.0) as journal:
@@ -186,7 +192,10 @@ SEEN = {
 async def test_a_fault_that_several_agents_report_is_one_notification_and_one_resolution(
     tools: Path, tmp_path: Path, members: int, sightings: list[Sighting]
 ):
-    """A single Alertmanager could notify of a change every second. Members of a cluster need more time to agree."""
+    """A single Alertmanager could notify of a change every second.
+
+    Members of a cluster need more time to agree.
+    """
     interval_s = 1 if members == 1 else GROUP_INTERVAL_S
     with Receiver() as receiver, alertmanagers(tools, tmp_path, receiver, members, interval_s) as urls:
         addresses = tuple(Secret(url) for url in urls)
@@ -233,7 +242,9 @@ async def test_a_restarted_alertmanager_gets_the_end_that_several_agents_saw(too
 
 
 def test_the_model_merges_alerts_as_alertmanager_does(tools: Path, tmp_path: Path):
-    """Other tests check in this model, for many agents and in virtual time, that one fault is one notification."""
+    """Other tests check in this model, for many agents and in virtual time, that one fault is one
+    notification.
+    """
     random = Random(1)
     model = AlertmanagerModel(0, 60)
     with (
@@ -389,7 +400,8 @@ def test_maintenance_holds_the_page_of_an_incident_back_also_over_a_kill_until_i
             assert canary("maintenance", "end", "--journal", journal).code == 0
             receiver.wait(lambda one: one.requests)
             print(
-                f"\nfrom `canary maintenance end` to the accepted webhook: {receiver.requests[0].wall - ended:.2f} s"
+                "\nfrom `canary maintenance end` to the accepted webhook: "
+                f"{receiver.requests[0].wall - ended:.2f} s"
             )
             cluster.order("rollback", "--pause", "0s")
             receiver.wait(has_resolution, 120.0)
@@ -482,7 +494,9 @@ def test_three_agents_keep_one_alert_in_pagerduty_and_one_page_although_one_is_k
 
 
 def wait_for_page(port: int, words: str, states: list[str], incidents: int) -> None:
-    """Wait until the live page has these words, lists agents with these states, and shows this many incidents."""
+    """Wait until the live page has these words, lists agents with these states, and shows this many
+    incidents.
+    """
 
     def is_shown() -> bool:
         html = httpx.get(f"http://127.0.0.1:{port}/", headers={"accept": "text/html"}, timeout=HANG_S).text

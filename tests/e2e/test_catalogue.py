@@ -1,6 +1,7 @@
-"""Plays the whole fault catalogue on real clusters. Every fault must be reported in time, with the expected kind and scope.
+"""Plays the whole fault catalogue on real clusters.
 
-The environment variable CANARY_CATALOGUE sets how often each fault is played: 1 by default, 3 before a release.
+Every fault must be reported in time, with the expected kind and scope. The environment variable
+CANARY_CATALOGUE sets how often each fault is played: 1 by default, 3 before a release.
 With `short`, only one fault of each kind is played.
 """
 

@@ -1,4 +1,6 @@
-"""Tests `canary check` on a cluster like that of the demonstration: two distant regions with three nodes each."""
+"""Tests `canary check` on a cluster like that of the demonstration: two distant regions with three nodes
+each.
+"""
 
 import json
 import re
@@ -131,7 +133,9 @@ def test_the_traces_of_a_failed_check_are_in_the_real_jaeger(cluster, broken, ja
     ],
 )
 def test_a_check_detects_faults_although_every_heartbeat_arrives_in_time(cluster, build, kind):
-    """The faults show in duplicates, in changed texts, at clients outside the channel, in the store and in the replay."""
+    """The faults show in duplicates, in changed texts, at clients outside the channel, in the store and in
+    the replay.
+    """
     cluster.order("deploy", "--build", build, "--region", "us-east", "--pause", "0s")
     done = canary("check", "us-east", "--shard", "us-east", "--json", "--config", cluster.config())
     assert done.code == 1, done.stdout + done.stderr

@@ -1,4 +1,5 @@
-"""Tests the export of traces to a real Jaeger: down, silent, at a wrong port, above its size limit, over gRPC and TLS.
+"""Tests the export of traces to a real Jaeger: down, silent, at a wrong port, above its size limit, over gRPC
+and TLS.
 
 One test puts a receiver before Jaeger that refuses some of the traces.
 """
@@ -62,7 +63,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-# --- a collector that does not answer ------------------------------------------------------------------------------------------
+# --- a collector that does not answer -----------------------------------------------------------------------
 
 
 @contextmanager
@@ -95,7 +96,9 @@ def test_a_collector_that_was_down_for_a_whole_incident_gets_every_failed_heartb
 
 
 def test_alerts_pages_and_commands_link_to_jaeger_only_while_it_runs(cluster, later_jaeger, tmp_path):
-    """They follow the last answer that the trace exporter got, so the same holds for a collector on another host."""
+    """They follow the last answer that the trace exporter got, so the same holds for a collector on another
+    host.
+    """
     journal, page = tmp_path / "journal.sqlite", f"127.0.0.1:{free_port()}"
     view = f"{later_jaeger.query_url}/api/traces/{{trace_id}}"
     traces = "[traces]", f'endpoint = "{later_jaeger.otlp_url}"', f'view = "{view}"', "successes = 1.0"
@@ -175,7 +178,7 @@ def check_undisturbed(cluster: Cluster, agent: Running) -> None:
             assert verdict == "undelivered", one
 
 
-# --- gRPC and TLS ----------------------------------------------------------------------------------------------
+# --- gRPC and TLS -------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -246,7 +249,10 @@ MIB = 2**20
 )
 @pytest.mark.long
 def test_a_batch_above_the_size_limit_of_jaeger_arrives_in_parts(protocol, limit, later_jaeger, tmp_path):
-    """The second heartbeat alone is above the limit. Its small spans arrive, and the large ones are counted."""
+    """The second heartbeat alone is above the limit.
+
+    Its small spans arrive, and the large ones are counted.
+    """
     path = tmp_path / "journal.sqlite"
     texts = ["x" * (limit // 10), "x" * (limit + 1), *["x" * (limit // 10)] * 6]
     with open_journal(path, "demo", WALL_OFFSET_S) as journal:
@@ -279,7 +285,9 @@ LARGE_TEXT = "x" * 15_000  # with it, a full batch has more than 4 MiB
 def test_behind_a_collector_that_refuses_some_spans_jaeger_gets_all_others_once_and_the_rest_is_counted(
     protocol, later_jaeger, tmp_path
 ):
-    """It refuses one span in ten, one request in ten, and everything above 4 MiB, and forwards the rest to Jaeger."""
+    """It refuses one span in ten, one request in ten, and everything above 4 MiB, and forwards the rest to
+    Jaeger.
+    """
     path = tmp_path / "journal.sqlite"
     records = [with_reason(seq, LARGE_TEXT) for seq in range(TRACES)]
     records[42] = with_reason(42, "x" * 5 * MIB)

@@ -1,7 +1,9 @@
-"""Reloads and stops real agents with all functions, while the nodes of a faulty build restart without a pause.
+"""Reloads and stops real agents with all functions, while the nodes of a faulty build restart without a
+pause.
 
-The agent must show no bug. A race between a signal and the end of a session is rare, so this takes many attempts. The variable
-CANARY_ENDURANCE has the numbers of restarts, reloads and stops. `make endurance` sets it to `100,50,20`.
+The agent must show no bug. A race between a signal and the end of a session is rare, so this takes many
+attempts. The variable CANARY_ENDURANCE has the numbers of restarts, reloads and stops. `make endurance` sets
+it to `100,50,20`.
 """
 
 import json
@@ -85,7 +87,9 @@ class NodeRestarts:
 
 
 def wait_for_probes(agent: Running, random: Random) -> None:
-    """Wait for the result of a probe, and then for a random time, so that the signals hit every phase of the next probes."""
+    """Wait for the result of a probe, and then for a random time, so that the signals hit every phase of the
+    next probes.
+    """
     since_wall = time.time()
     agent.wait_event("probed", lambda event: event["wall"] > since_wall)
     time.sleep(random.uniform(0, DEADLINE_S))

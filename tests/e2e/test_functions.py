@@ -1,4 +1,6 @@
-"""Probes on a real cluster: `canary check` names each broken function and its node, and an agent pages for one and cleans up."""
+"""Probes on a real cluster: `canary check` names each broken function and its node, and an agent pages for
+one and cleans up.
+"""
 
 import json
 import re
@@ -60,7 +62,9 @@ def function_of(defect: str) -> str:
 
 
 def left_by_probes(cluster: Cluster) -> list[float]:
-    """Return when each message and each new channel of a probe was created that the chat still stores, as Unix time."""
+    """Return when each message and each new channel of a probe was created that the chat still stores, as
+    Unix time.
+    """
     url, everywhere = cluster.nodes("us-east")["us-east-1"]["url"], {"filter_conditions": {"type": "canary"}}
     login = {
         "api_key": cluster.ready["api_key"],
@@ -117,7 +121,8 @@ def test_a_check_names_exactly_the_broken_functions_and_their_nodes(cluster, rel
         deploy(cluster, f"broken:{defects}", node)
     listener = (f'listen = "{LISTENER}"', f'url = "http://{LISTENER}"')
     broken = {function_of(defect): node for node, defects in release.items() for defect in defects.split("-")}
-    # Only the broken functions get a short deadline. The others end with their success, however busy the machine is.
+    # Only the broken functions get a short deadline. The others end with their success, however busy the
+    # machine is.
     deadlines = (f'{name} = {{ deadline = "5s" }}' for name in broken)
     config = config_of(cluster, f"functions = {json.dumps(QUICK)}", "[probes]", *listener, *deadlines)
     done = canary("check", "--json", "--config", config, secret=cluster.secret)
@@ -128,7 +133,8 @@ def test_a_check_names_exactly_the_broken_functions_and_their_nodes(cluster, rel
     }
     for name, node in broken.items():
         named = {other for other, state in rows[name]["nodes"].items() if state == "failed"}
-        # A function that is probed from one node to the next cannot tell in one round which of the two is at fault.
+        # A function that is probed from one node to the next cannot tell in one round which of the two is at
+        # fault.
         is_pair = FUNCTIONS[name].users.reach is Reach.NEXT
         assert named == {node} or (is_pair and node in named and len(named) == 2), rows[name]
 

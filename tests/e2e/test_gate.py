@@ -1,4 +1,6 @@
-"""Tests gated rollouts on the real cluster: a faulty build is rolled back on its first node, a good one reaches every node."""
+"""Tests gated rollouts on the real cluster: a faulty build is rolled back on its first node, a good one
+reaches every node.
+"""
 
 import json
 from pathlib import Path

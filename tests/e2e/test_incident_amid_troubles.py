@@ -1,7 +1,8 @@
 """One real incident, reported by many agents at once, each of which has another fault at the same time.
 
-Chat connections, alert receivers, collectors, disks and credential files refuse, hang, answer in part, are renewed or restart.
-Every agent must report the one incident, once, lose no page, trace or verdict, and page for nothing else.
+Chat connections, alert receivers, collectors, disks and credential files refuse, hang, answer in part, are
+renewed or restart. Every agent must report the one incident, once, lose no page, trace or verdict, and page
+for nothing else.
 """
 
 import os
@@ -35,7 +36,9 @@ WITHIN_S = 120.0
 
 @dataclass
 class Agent:
-    """An agent with a region, users, channel, receivers and disk of its own, so that agents do not affect each other."""
+    """An agent with a region, users, channel, receivers and disk of its own, so that agents do not affect
+    each other.
+    """
 
     name: str
     folder: Path
@@ -68,8 +71,8 @@ class Agent:
 
     def freeze_disk(self) -> None:
         """Let every write to the disk wait for DISK_HANGS_S seconds, without an error."""
-        # Not even SIGKILL ends a process that waits for such a disk. So a shell in the background ends the pause, also if this
-        # test is killed.
+        # Not even SIGKILL ends a process that waits for such a disk. So a shell in the background ends the
+        # pause, also if this test is killed.
         script = 'fsfreeze --freeze "$0" || exit; { sleep "$1"; fsfreeze --unfreeze "$0"; } >/dev/null 2>&1 &'
         command = ["sh", "-c", script, self.folder / "disk", str(DISK_HANGS_S)]
         subprocess.run(command, check=True, start_new_session=True)
@@ -140,7 +143,10 @@ OF_THE_CHAT = {
     "chat is unavailable": through("to_chat", Mode.UNREADY),
     "chat rejects the credentials": through("to_chat", Mode.UNAUTHORIZED),
 }
-"""Faults between this agent and the chat. The agent may report them in the incident, beside the common fault."""
+"""Faults between this agent and the chat.
+
+The agent may report them in the incident, beside the common fault.
+"""
 
 OF_THE_AGENT = {
     "receiver refuses": through("to_receiver", Mode.REFUSE),

@@ -1,4 +1,6 @@
-"""Tests the Jaeger of `tools/jaeger.py`: it accepts OTLP over HTTP and returns traces by both of its query APIs."""
+"""Tests the Jaeger of `tools/jaeger.py`: it accepts OTLP over HTTP and returns traces by both of its query
+APIs.
+"""
 
 import httpx
 import pytest

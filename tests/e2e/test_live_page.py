@@ -30,7 +30,10 @@ MISSING = "\N{MULTIPLICATION X} 0%"
 """A pair of nodes between which no message arrives."""
 SHOWN_WITHIN_S = 30.0
 SOON_S = 2.0
-"""The page must show an alarm within this time after the terminal. The test prints the time and does not fail by it."""
+"""The page must show an alarm within this time after the terminal.
+
+The test prints the time and does not fail by it.
+"""
 VIOLATIONS = """
 axe.run(document, {runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"]})
   .then(found => found.violations.map(one => one.id + ": " + one.nodes.map(node => node.html.slice(0, 120)).join(" | ")))

@@ -1,4 +1,7 @@
-"""The commands without what only Linux has, as on macOS and Windows. `tests/other_system/sitecustomize.py` hides it."""
+"""The commands without what only Linux has, as on macOS and Windows.
+
+`tests/other_system/sitecustomize.py` hides it.
+"""
 
 import os
 import signal

@@ -1,4 +1,6 @@
-"""Injects faults into a real agent while the cluster is healthy: the agent must report its own fault and send no page."""
+"""Injects faults into a real agent while the cluster is healthy: the agent must report its own fault and send
+no page.
+"""
 
 import os
 import re
@@ -73,7 +75,9 @@ class FaultyAgent:
         return [event for event in self.running.events()[then:] if event["event"] == kind]
 
     def wait_stalled(self, then: int, *words: str) -> Json:
-        """Wait until the agent reports a fault of its own whose reason contains one of `words`, and return the event."""
+        """Wait until the agent reports a fault of its own whose reason contains one of `words`, and return
+        the event.
+        """
 
         def found() -> Json | None:
             stalls = self.since(then, "stalled")
@@ -83,7 +87,9 @@ class FaultyAgent:
         return stalled
 
     def wait_void(self, then: int) -> Json:
-        """Wait for a `void` verdict, which means that the agent could not judge a heartbeat, and return the event."""
+        """Wait for a `void` verdict, which means that the agent could not judge a heartbeat, and return the
+        event.
+        """
 
         def found() -> Json | None:
             return next((one for one in self.since(then, "settled") if one["verdict"] == "void"), None)
@@ -122,9 +128,10 @@ class FaultyAgent:
 def faulty_agent(
     place: Path, config: Path, inside: Sequence[str] = (), out: Path | None = None
 ) -> Iterator[FaultyAgent]:
-    """Run an agent during the block, with its journal in `place`. Its output goes to `out`, or also to `place`.
+    """Run an agent during the block, with its journal in `place`.
 
-    `inside` is a prefix of the command, such as one that runs it in a namespace.
+    Its output goes to `out`, or also to `place`. `inside` is a prefix of the command, such as one that runs
+    it in a namespace.
     """
     out = out or place
     orders, events, err, journal = (
@@ -150,7 +157,7 @@ def faulty_agent(
             process.wait()
 
 
-# --- the surroundings of the agent --------------------------------------------------------------------------------------------------
+# --- the surroundings of the agent --------------------------------------------------------------------------
 
 
 @contextmanager
@@ -170,7 +177,9 @@ def with_rare_heartbeats(cluster: Cluster, place: Path) -> Iterator[FaultyAgent]
 
 @contextmanager
 def in_a_namespace(cluster: Cluster, place: Path) -> Iterator[FaultyAgent]:
-    """Run the agent in a network namespace, where it reaches the nodes and the control target by name over one link."""
+    """Run the agent in a network namespace, where it reaches the nodes and the control target by name over
+    one link.
+    """
     nodes = [node["url"].removeprefix("http://") for node in cluster.nodes("us-east").values()]
     ports = {8800 + number: node for number, node in enumerate(nodes, 1)}
     config = cluster.config(*CONTROL, *SLOW_BEAT)
@@ -222,7 +231,10 @@ SURROUNDINGS: dict[str, Callable[[Cluster, Path], AbstractContextManager[FaultyA
 def agent(
     request: pytest.FixtureRequest, cluster: Cluster, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[FaultyAgent]:
-    """Yield an agent. Only one runs at a time, because all use the same users, whose request rate is limited."""
+    """Yield an agent.
+
+    Only one runs at a time, because all use the same users, whose request rate is limited.
+    """
     with SURROUNDINGS[request.param](cluster, tmp_path_factory.mktemp("own")) as agent:
         yield agent
 
@@ -231,7 +243,7 @@ def agent_runs(place: str) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("agent", [place], indirect=True)
 
 
-# --- the process itself ----------------------------------------------------------------------------------------------
+# --- the process itself -------------------------------------------------------------------------------------
 
 
 @agent_runs("on the host")
@@ -261,7 +273,9 @@ def test_an_agent_reports_why_it_was_busy(agent: FaultyAgent, order: str, words:
 
 @agent_runs("on the host")
 def test_an_agent_reports_that_it_gets_too_little_cpu(agent: FaultyAgent):
-    """The process is stopped for nine tenths of the time, as the kernel does with a container that exceeds its CPU quota."""
+    """The process is stopped for nine tenths of the time, as the kernel does with a container that exceeds
+    its CPU quota.
+    """
     then = agent.now()
     for _ in range(24):
         os.kill(agent.pid, signal.SIGSTOP)
@@ -284,7 +298,7 @@ def test_an_agent_reports_a_step_of_the_wall_clock_and_no_verdict_changes(agent:
     agent.check_no_page()
 
 
-# --- its network -----------------------------------------------------------------------------------------------------
+# --- its network --------------------------------------------------------------------------------------------
 
 
 @agent_runs("in a namespace")
@@ -324,7 +338,7 @@ def test_an_agent_that_reaches_only_its_control_target_pages_for_the_chat_servic
     assert [one["reason"] for one in agent.since(then, "stalled") if "network" in one["reason"]] == []
 
 
-# --- its limits ------------------------------------------------------------------------------------------------------
+# --- its limits ---------------------------------------------------------------------------------------------
 
 
 @agent_runs("with rare heartbeats")

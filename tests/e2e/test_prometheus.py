@@ -1,9 +1,12 @@
-"""Tests metrics, rules and alerts with the real Prometheus, while a faulty build breaks the delivery in two regions.
+"""Tests metrics, rules and alerts with the real Prometheus, while a faulty build breaks the delivery in two
+regions.
 
-All tests read the results of one run. The oldest Prometheus that the rules support scrapes the agents, and stores classic histograms.
+All tests read the results of one run. The oldest Prometheus that the rules support scrapes the agents, and
+stores classic histograms.
 
-A new Prometheus takes minutes to build, so it takes part only if a test with the mark `long` is selected. One such server then scrapes
-the agents, stores native histograms and sends the alerts, and the agents push their metrics to another one.
+A new Prometheus takes minutes to build, so it takes part only if a test with the mark `long` is selected. One
+such server then scrapes the agents, stores native histograms and sends the alerts, and the agents push their
+metrics to another one.
 """
 
 import re
@@ -48,8 +51,9 @@ REGIONS = ("us-east", "singapore")
 PAGED_WITHIN_S = 60.0  # the rollout, 6 s to the page, and the group_wait; the machine may be busy
 OVER_WITHIN_S = 150.0
 GROUP_WAIT_S, GROUP_INTERVAL_S = 10, 45
-"""The regions page within seconds of each other, and they resolve within seconds of each other. On an idle machine that is 20 s after
-the first notification; the interval is longer, for a busy one."""
+"""The regions page within seconds of each other, and they resolve within seconds of each other. On an idle
+machine that is 20 s after the first notification; the interval is longer, for a busy one.
+"""
 
 SERVERS = ["classic", *(pytest.param(name, marks=pytest.mark.long) for name in ("native", "pushed"))]
 """The fields of `Seen` that have a Prometheus."""
@@ -58,12 +62,15 @@ ONLY_AFTER_ERRORS = {metrics.UPGRADES, metrics.DROPPED, metrics.BUGS, metrics.IN
 """Metrics that need a changed verdict, a dropped row, a bug or an open incident."""
 
 
-# --- the receiver of alerts ---------------------------------------------------------------------------------------------------
+# --- the receiver of alerts ---------------------------------------------------------------------------------
 
 
 @contextmanager
 def pager() -> Iterator[tuple[str, list[dict[str, Any]]]]:
-    """Run a webhook for Alertmanager during the block. Yield its URL and the list of notifications that it receives."""
+    """Run a webhook for Alertmanager during the block.
+
+    Yield its URL and the list of notifications that it receives.
+    """
     notifications: list[dict[str, Any]] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -96,7 +103,7 @@ def write_alertmanager(place: Path, url: str) -> Path:
     return path
 
 
-# --- one run -------------------------------------------------------------------------------------------------------
+# --- one run ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +183,9 @@ def opened(one: Running) -> int:
 def play(
     cluster: Cluster, agents: Sequence[Running], watching: Prometheus, notifications: list[dict[str, Any]]
 ) -> None:
-    """Wait for a healthy fleet, deploy the faulty build until a page is sent, then the good one until it is resolved."""
+    """Wait for a healthy fleet, deploy the faulty build until a page is sent, then the good one until it is
+    resolved.
+    """
     # Each agent judges the routes that end in its region, on both shards.
     wait_until(lambda: len(watching.ask("canary_reach_ratio == 1")) == len(REGIONS) ** 2)
     assert watching.ask('ALERTS{alertstate="firing"}') == []
@@ -207,7 +216,10 @@ def test_one_incident_in_two_regions_is_one_page_and_one_resolution(seen):
 
 
 def test_no_other_alert_is_sent_for_the_incident(seen):
-    """A silent agent, an agent that cannot measure, and the burn rate have alerts too. They must not add to a known incident."""
+    """A silent agent, an agent that cannot measure, and the burn rate have alerts too.
+
+    They must not add to a known incident.
+    """
     names = {alert["labels"]["alertname"] for one in pages(seen.notifications) for alert in one["alerts"]}
     assert names == {"CanaryPage"}
 
@@ -260,8 +272,11 @@ def record_of(exemplar: dict[str, Any], journals: Sequence[Path]) -> Closed | No
 
 
 def series(one: Prometheus) -> set[tuple[frozenset[tuple[str, str]], bool]]:
-    """Return each series of the agents: name and labels, without those that name the agent, and whether it has histograms."""
-    # `last_over_time`, because a pushed series that has ended remains visible for five minutes, and a scraped one does not.
+    """Return each series of the agents: name and labels, without those that name the agent, and whether it
+    has histograms.
+    """
+    # `last_over_time`, because a pushed series that has ended remains visible for five minutes, and a scraped
+    # one does not.
     samples = one.ask('last_over_time({__name__=~"canary_.+|process_.+"}[5m])')
     by_agent = {"job": "", "instance": ""}
     return {(frozenset((sample["metric"] | by_agent).items()), "histogram" in sample) for sample in samples}
@@ -310,7 +325,7 @@ def test_every_instrument_is_exposed_with_exactly_its_labels(seen, instrument):
             assert set(re.findall(r'(\w+)="', sample)) == labels
 
 
-# --- TLS and a password --------------------------------------------------------------------------------------------
+# --- TLS and a password -------------------------------------------------------------------------------------
 
 SECURED = """
 global: {{ scrape_interval: 1s }}
@@ -329,11 +344,13 @@ def test_prometheus_scrapes_an_agent_over_tls_with_a_password(tmp_path):
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
     hashed = bcrypt.hashpw(b"right", bcrypt.gensalt(10)).decode()
     (tmp_path / "web-config.yml").write_text(
-        f"tls_server_config: {{ cert_file: server.pem, key_file: server.pem }}\nbasic_auth_users: {{ prometheus: {hashed} }}\n"
+        f"tls_server_config: {{ cert_file: server.pem, key_file: server.pem }}\nbasic_auth_users: "
+        f"{{ prometheus: {hashed} }}\n"
     )
     # No shard is needed for a scrape, and no server listens at this address.
     (tmp_path / "regions.toml").write_text(
-        '[regions.one]\nwatches = ["one"]\n[shards.one]\nurl = "http://127.0.0.1:1"\napi_key = "k"\nsecret_file = "secret"\n'
+        '[regions.one]\nwatches = ["one"]\n[shards.one]\nurl = "http://127.0.0.1:1"\napi_key = "k"\n'
+        'secret_file = "secret"\n'
         '[metrics]\nweb_config_file = "web-config.yml"\n'
     )
     (tmp_path / "secret").write_text("secret")

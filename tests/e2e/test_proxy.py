@@ -1,4 +1,5 @@
-"""Tests an agent whose chat, alerts, traces and metrics are reachable only through a forward proxy, all with private certificates.
+"""Tests an agent whose chat, alerts, traces and metrics are reachable only through a forward proxy, all with
+private certificates.
 
 One test has no proxy: the certificate of the chat expires while the agent runs.
 """
@@ -40,7 +41,10 @@ def cluster(tmp_path_factory) -> Iterator[Cluster]:
 
 
 def server_tls(authority: trustme.CA, *hosts: str, clients: trustme.CA | None = None) -> ssl.SSLContext:
-    """Return the TLS settings of a server for these hosts. It demands client certificates of the authority `clients`."""
+    """Return the TLS settings of a server for these hosts.
+
+    It demands client certificates of the authority `clients`.
+    """
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert(*hosts).configure_cert(tls)
     tls.set_alpn_protocols(["h2", "http/1.1"])
@@ -76,7 +80,9 @@ def write_config(folder: Path, cluster: Cluster, chat: str, *more: str) -> Path:
 
 @contextmanager
 def collectors(protocol: str) -> Iterator[tuple[int, int, Collector | GrpcCollector, list]]:
-    """Yield the ports of a receiver of traces and of one of metrics, the first itself, and the requests of the second."""
+    """Yield the ports of a receiver of traces and of one of metrics, the first itself, and the requests of
+    the second.
+    """
     traces = Collector() if protocol == "http/protobuf" else GrpcCollector()
     metrics = http_collector() if protocol == "http/protobuf" else grpc_collector()
     with traces, metrics as (url, came):
@@ -157,7 +163,8 @@ def test_an_incident_names_the_certificate_that_expired_while_the_agent_ran(clus
     tls = server_tls(authority, "127.0.0.1")
     chat = door_to(cluster, tls)
     with serving(chat):
-        # The period is longer than idle connections are kept, so that every heartbeat needs a new one. Sessions stay open.
+        # The period is longer than idle connections are kept, so that every heartbeat needs a new one.
+        # Sessions stay open.
         config = write_config(
             tmp_path, cluster, f"https://127.0.0.1:{chat.port}", '[heartbeat]\nperiod = "2500ms"'
         )

@@ -29,7 +29,10 @@ url = "http://127.0.0.1:1"
 api_key = "k"
 secret_file = "secret"
 """
-"""No chat server listens at this address. The agent still counts how often its event loop wakes: four times a second."""
+"""No chat server listens at this address.
+
+The agent still counts how often its event loop wakes: four times a second.
+"""
 
 
 def test_a_restart_of_prometheus_loses_no_count(tmp_path: Path):

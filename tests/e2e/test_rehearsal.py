@@ -1,6 +1,7 @@
 """Runs whole rehearsals with `canary rehearse`, and compares their results with the cluster's own log.
 
-The environment variable CANARY_REHEARSALS sets the number of rehearsals for the medians: 1 by default, 10 before a release.
+The environment variable CANARY_REHEARSALS sets the number of rehearsals for the medians: 1 by default, 10
+before a release.
 """
 
 import json
@@ -29,7 +30,7 @@ FAILED = {"late", "undelivered", "unreplayed", "lost"}
 REGIONS = ("us-east", "singapore")
 
 
-# --- the incident itself -------------------------------------------------------------------------------------------
+# --- the incident itself ------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +130,7 @@ def test_the_incident_is_resolved_and_keeps_its_earlier_scopes(rehearsals):
         assert re.search(r"of messages did not arrive.*, from", in_words)
 
 
-# --- one agent for each region ------------------------------------------------------------------------------------
+# --- one agent for each region ------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
@@ -166,14 +167,16 @@ def test_an_agent_for_each_region_covers_all_routes_and_reports_what_one_agent_d
 
 
 def test_people_are_alerted_as_soon_as_by_a_single_agent(regional, rehearsals):
-    """The heartbeats of one rehearsal are due at other moments than those of another, so a difference of a period is chance."""
+    """The heartbeats of one rehearsal are due at other moments than those of another, so a difference of a
+    period is chance.
+    """
     _, score = regional
     for region in REGIONS:
         single = median(played.score["regions"][region]["page_after_s"] for played in rehearsals)
         assert score["regions"][region]["page_after_s"] <= single + 1.0
 
 
-# --- rollouts that must cause no page ---------------------------------------------------------------------------
+# --- rollouts that must cause no page -----------------------------------------------------------------------
 
 
 def test_the_report_shows_the_rollout_and_the_routes_that_it_broke(rehearsals):
@@ -214,7 +217,7 @@ def test_a_rollout_of_the_faulty_build_on_a_single_node_causes_no_page(tmp_path)
     assert len(after) >= 10
 
 
-# --- on a terminal -------------------------------------------------------------------------------------------------
+# --- on a terminal ------------------------------------------------------------------------------------------
 
 
 def listening(host: str, port: int) -> bool:

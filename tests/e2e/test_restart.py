@@ -1,4 +1,6 @@
-"""Kills, stops and restarts agents on a real cluster, and checks that the next agent continues with their journal."""
+"""Kills, stops and restarts agents on a real cluster, and checks that the next agent continues with their
+journal.
+"""
 
 import signal
 import subprocess
@@ -24,7 +26,10 @@ SETTLED_WITHIN_S = 40.0  # the deadline, the audit window and a last lookup, on 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Yield a cluster with one region of three nodes on build good-1. A test that deploys another build must roll it back."""
+    """Yield a cluster with one region of three nodes on build good-1.
+
+    A test that deploys another build must roll it back.
+    """
     place = tmp_path_factory.mktemp("restart") / "cluster"
     with cluster_running(place, NET, "--regions", "us-east", "--nodes", 3) as cluster:
         yield cluster

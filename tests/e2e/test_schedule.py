@@ -1,4 +1,6 @@
-"""Tests agents as deploy/ runs them: overlapping, stopped by SIGTERM, from cron, from systemd, and as in the container image."""
+"""Tests agents as deploy/ runs them: overlapping, stopped by SIGTERM, from cron, from systemd, and as in the
+container image.
+"""
 
 import os
 import signal
@@ -45,12 +47,14 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def runs(cluster: Cluster, journal: Path, *words: object) -> tuple[object, ...]:
-    """Return the words of a `canary run` with a heartbeat every two seconds, so that two agents keep the rate limits."""
+    """Return the words of a `canary run` with a heartbeat every two seconds, so that two agents keep the rate
+    limits.
+    """
     config = cluster.config("[heartbeat]", 'period = "2s"')
     return ("run", "--json", "--config", config, "--journal", journal, *words)
 
 
-# --- overlapping ---------------------------------------------------------------------------------------------------
+# --- overlapping --------------------------------------------------------------------------------------------
 
 
 def test_a_second_run_on_the_same_journal_fails_and_does_not_disturb_the_first(cluster, tmp_path):
@@ -88,7 +92,7 @@ def judged(journal: Path) -> set[str]:
     return {row.closed.heartbeat.id.partition(".")[0] for row in rows}
 
 
-# --- SIGTERM --------------------------------------------------------------------------------------------------
+# --- SIGTERM ------------------------------------------------------------------------------------------------
 
 
 def test_sigterm_waits_for_a_verdict_on_every_sent_heartbeat(cluster, tmp_path):
@@ -110,7 +114,7 @@ def check_all_settled(run: Running, journal: Path) -> int:
     return len(closed)
 
 
-# --- from cron -----------------------------------------------------------------------------------------------------
+# --- from cron ----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -134,7 +138,9 @@ def crontab(cluster, tmp_path) -> str:
 
 
 def from_environment(cluster: Cluster, *extra: str) -> Path:
-    """Write a configuration that takes the secret from the environment, so that every user can read the file."""
+    """Write a configuration that takes the secret from the environment, so that every user can read the
+    file.
+    """
     path = cluster.config(*extra)
     lines = path.read_text().splitlines()
     given = ['secret_env = "CHAT_SECRET"' if line.startswith("secret_file") else line for line in lines]
@@ -165,11 +171,14 @@ def test_cron_mails_only_the_diagnosis_of_a_failed_check(cluster, crontab):
     check_said(done.stdout + done.stderr, cluster.secret)
 
 
-# --- one after the other ------------------------------------------------------------------------------------------------
+# --- one after the other ------------------------------------------------------------------------------------
 
 
 def test_scheduled_runs_with_one_journal_page_once_and_resolve_the_incident(cluster, tmp_path):
-    """The CronJob and the systemd timer keep the journal between runs. `resolve_hold` is longer than these runs."""
+    """The CronJob and the systemd timer keep the journal between runs.
+
+    `resolve_hold` is longer than these runs.
+    """
     key = tmp_path / "key"
     key.write_text("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw")
     with Receiver() as receiver:
@@ -202,7 +211,7 @@ def test_scheduled_runs_with_one_journal_page_once_and_resolve_the_incident(clus
     assert canary(*words, within_s=90).code == 0
 
 
-# --- like the container image -------------------------------------------------------------------------------------------
+# --- like the container image -------------------------------------------------------------------------------
 
 JAIL = """\
 set -e
@@ -214,12 +223,16 @@ awk '$5 != home && $5 !~ "^/(proc|sys|dev)" {print $5}' home="$0" /proc/self/mou
 cd "$0"
 exec setpriv --reuid 10001 --regid 10001 --clear-groups --no-new-privs --bounding-set=-all --inh-caps=-all "$@"
 """
-"""Runs a command in a mount namespace where only the first argument can be written, as a user without any privilege."""
+"""Runs a command in a mount namespace where only the first argument can be written, as a user without any
+privilege.
+"""
 
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Install the wheel and its locked dependencies into a new venv, as the Containerfile does, and return `canary` in it."""
+    """Install the wheel and its locked dependencies into a new venv, as the Containerfile does, and return
+    `canary` in it.
+    """
     place = tmp_path_factory.mktemp("image")
     uv, python = CANARY.parent / "uv", place / "venv/bin/python"
     into = ["pip", "install", "-q", "--python", python]
@@ -319,12 +332,14 @@ def test_the_wheel_contains_the_scenarios_and_an_example_configuration(installed
     assert done.stdout == canary("rehearse", "--list").stdout != ""
 
 
-# --- from systemd ----------------------------------------------------------------------------------------------------
+# --- from systemd -------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def boot(cluster, installed) -> Iterator[Callable[..., Systemd]]:
-    """Return a function that boots a system with the units of deploy/systemd/ and some changes: old text -> new text."""
+    """Return a function that boots a system with the units of deploy/systemd/ and some changes: old text ->
+    new text.
+    """
     units = {unit.name: unit.read_text() for unit in (ROOT / "deploy/systemd").iterdir()}
     config = from_environment(cluster, "[heartbeat]", 'period = "2s"').read_text()
     files = {"canary/regions.toml": config, "canary/secrets": f"CHAT_SECRET={cluster.secret}\n"}

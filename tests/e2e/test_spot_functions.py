@@ -1,4 +1,6 @@
-"""`canary check` and `canary gate` name a function that one node has broken, with the file that `canary init` writes."""
+"""`canary check` and `canary gate` name a function that one node has broken, with the file that `canary init`
+writes.
+"""
 
 import pytest
 

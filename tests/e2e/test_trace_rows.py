@@ -1,4 +1,7 @@
-"""Traces of every kind of failure, in the rows in which Jaeger's pages show them. They are read over the query API of a real Jaeger."""
+"""Traces of every kind of failure, in the rows in which Jaeger's pages show them.
+
+They are read over the query API of a real Jaeger.
+"""
 
 import json
 import re
@@ -44,7 +47,9 @@ class Row(NamedTuple):
 
 
 def judged(kind: Kind, number: int) -> list[Closed]:
-    """Return the results of a heartbeat that fails in this way, in the order in which the real ledger reports them."""
+    """Return the results of a heartbeat that fails in this way, in the order in which the real ledger reports
+    them.
+    """
     rig = Rig(outsiders=(OUTSIDER,), sent=100 * number)
     match kind:
         case Kind.REJECTED:
@@ -131,7 +136,9 @@ def whole_trace(jaeger: Jaeger, results: list[Closed]) -> dict:
 
 
 def rows(trace: dict) -> list[Row]:
-    """Return the rows as Jaeger's pages order them: below their parent, by start (`getTraceSpanIdsAsTree` in jaeger-ui)."""
+    """Return the rows as Jaeger's pages order them: below their parent, by start (`getTraceSpanIdsAsTree` in
+    jaeger-ui).
+    """
     below: dict[str, list[dict]] = {}
     for span in trace["spans"]:
         below.setdefault(span["references"][0]["spanID"] if span["references"] else "", []).append(span)
@@ -240,7 +247,9 @@ def test_the_search_of_a_runbook_finds_its_kind_of_failure(kind, jaeger, failure
 
 @pytest.mark.parametrize("verdict", [Verdict.DELIVERED, Verdict.UNDELIVERED])
 def test_the_spans_of_two_agents_are_one_trace_without_warnings(verdict, jaeger, tmp_path):
-    """The agent that sent the heartbeat exports the root span, which lacks the failures that only the other agent detected."""
+    """The agent that sent the heartbeat exports the root span, which lacks the failures that only the other
+    agent detected.
+    """
     is_missing = verdict is Verdict.UNDELIVERED
     beat = heartbeat(700 + is_missing)
     there = settled(beat, FAR_AWAY, verdict, None if is_missing else 0.004)

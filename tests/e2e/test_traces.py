@@ -47,7 +47,10 @@ kind = "undelivered"
 
 @pytest.fixture(scope="module")
 def rehearsed(jaeger, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Play a short rehearsal whose nodes and clients export to this Jaeger. Return the folder of its files."""
+    """Play a short rehearsal whose nodes and clients export to this Jaeger.
+
+    Return the folder of its files.
+    """
     place = tmp_path_factory.mktemp("traces")
     (place / "short.toml").write_text(SCENARIO)
     config = (ROOT / "regions.toml").read_text()

@@ -1,4 +1,6 @@
-"""Runs an agent of a released version beside one of today, and then replaces it by today's on the same journal."""
+"""Runs an agent of a released version beside one of today, and then replaces it by today's on the same
+journal.
+"""
 
 import io
 import shutil
@@ -95,7 +97,9 @@ def test_agents_can_be_upgraded_one_after_the_other_even_in_an_incident(cluster,
 
 
 def delivered(agent: Running, region: str) -> int:
-    """Return how many heartbeats from the senders of a region were delivered to all canaries of this agent."""
+    """Return how many heartbeats from the senders of a region were delivered to all canaries of this
+    agent.
+    """
     found = [
         event["settled"]
         for event in agent.events("closed")

@@ -20,10 +20,16 @@ pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 NET = 186
 REGIONS = ("us-east", "singapore")
 DEAF = "singapore-at-us-east-2"
-"""The canary in Singapore that gets no message from its node in us-east. All canaries of the sender's agent get all messages."""
+"""The canary in Singapore that gets no message from its node in us-east.
+
+All canaries of the sender's agent get all messages.
+"""
 ENOUGH = 3
 WHOLE = {"heartbeat": 1, "send": 1, "receive": 6, "heartbeat (undelivered)": 1}
-"""The spans of a trace, without look-ups. Both agents have three receivers, and the one with the failure adds a summary."""
+"""The spans of a trace, without look-ups.
+
+Both agents have three receivers, and the one with the failure adds a summary.
+"""
 
 
 @pytest.fixture(scope="module")

@@ -30,7 +30,10 @@ class Agents:
     def start(
         self, config: Config, region: str, instance: str = "", **options
     ) -> Callable[[], Awaitable[None]]:
-        """Start an agent, and return a function that stops it and waits for its end. `options` are those of `fleet_on`."""
+        """Start an agent, and return a function that stops it and waits for its end.
+
+        `options` are those of `fleet_on`.
+        """
         plan, ended = make_plan(config, Random(1), (region,), instance=instance), trio.Event()
         self.started.append(agent := Simulation(self.network, plan, trio.Event(), lambda _: None))
 

@@ -21,7 +21,10 @@ ANSWER_S = 2.0
 
 @dataclass(eq=False)
 class PlannedSession:
-    """Waits for `begins`, receives `BEAT` after `receipt_s`, and raises `error` after a further `lasts_s`. None leaves a step out."""
+    """Waits for `begins`, receives `BEAT` after `receipt_s`, and raises `error` after a further `lasts_s`.
+
+    None leaves a step out.
+    """
 
     lasts_s: float = inf
     error: Exception = field(default_factory=lambda: SessionEnded("the connection broke"))
@@ -53,7 +56,10 @@ class PlannedSession:
 
 
 class PlannedDriver:
-    """Each attempt to connect gets the next error or session of `plan`, which repeats. Closing a session raises `closing`."""
+    """Each attempt to connect gets the next error or session of `plan`, which repeats.
+
+    Closing a session raises `closing`.
+    """
 
     def __init__(self, *plan: Exception | PlannedSession, closing: Exception | None = None) -> None:
         self._plan, self._closing = cycle(plan), closing
@@ -62,7 +68,10 @@ class PlannedDriver:
         self.facts: list[Fact] = []
 
     def client(self, renew_s: float = 1e6, canary: Canary = CANARY, admit=None, **options) -> Client:
-        """Return a client of this driver that reports to `facts`. `options` are further arguments of `Client`."""
+        """Return a client of this driver that reports to `facts`.
+
+        `options` are further arguments of `Client`.
+        """
         return Client(canary, self, self.tell, admit, Random(1), renew_s, **options)
 
     async def tell(self, fact: Fact) -> None:

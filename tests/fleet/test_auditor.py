@@ -60,7 +60,10 @@ def request_for(seq: int, oracles: tuple[Oracle, ...] = (Oracle.STORED,), due_wa
 
 
 class RecordingLookups:
-    """Store and replay that record which canary asked for which heartbeats. The canary `stuck` gets no answer."""
+    """Store and replay that record which canary asked for which heartbeats.
+
+    The canary `stuck` gets no answer.
+    """
 
     def __init__(self, stuck: str = "") -> None:
         self.stuck = stuck
@@ -151,7 +154,10 @@ async def looked_up(
 
 
 async def reads_of(answers: Callable[[float], Exception | None], lasts_s: int) -> list[Tried]:
-    """Request a lookup in the store each second. `answers` returns the error of a read at this second, if it fails."""
+    """Request a lookup in the store each second.
+
+    `answers` returns the error of a read at this second, if it fails.
+    """
     calls, began_at = [], trio.current_time()
 
     class Store:
@@ -197,7 +203,9 @@ async def test_a_failed_read_is_excused_if_the_chat_is_not_the_cause(error, is_e
 
 
 async def test_a_replay_is_requested_from_before_the_oldest_heartbeat(autojump_clock):
-    """Otherwise a chat whose clock differs a little would not return the heartbeat, which would then count as absent."""
+    """Otherwise a chat whose clock differs a little would not return the heartbeat, which would then count as
+    absent.
+    """
     asked_since = []
 
     class Replay(RecordingLookups):
@@ -273,7 +281,10 @@ async def test_store_and_replay_are_asked_separately_if_one_request_does_not_con
 async def test_each_place_is_asked_only_for_the_heartbeats_that_are_requested_there(
     places, expected, error, reports, autojump_clock
 ):
-    """One request for both places is made only if all heartbeats are looked up in both. Here it fails, and so does the store."""
+    """One request for both places is made only if all heartbeats are looked up in both.
+
+    Here it fails, and so does the store.
+    """
     asked = {}
 
     class Lookups:

@@ -1,4 +1,6 @@
-"""Unexpected exceptions in one task: the other shards are monitored as before, and the operator gets one line."""
+"""Unexpected exceptions in one task: the other shards are monitored as before, and the operator gets one
+line.
+"""
 
 import re
 from collections.abc import AsyncIterator, Callable, Set
@@ -30,7 +32,10 @@ BUG = AssertionError("the token is s3cret")
 
 @dataclass
 class BuggyDriver:
-    """The driver of a shard. Calls of the methods in `broken` fail with BUG; while `is_broken` is set, all calls do."""
+    """The driver of a shard.
+
+    Calls of the methods in `broken` fail with BUG; while `is_broken` is set, all calls do.
+    """
 
     driver: Driver | None = None
     is_broken: bool = False
@@ -158,7 +163,7 @@ def test_sends_that_fail_by_a_bug_are_no_evidence_against_the_shard(singapore, c
     assert [blind.over for blind in simulation.of(Blind)] == [False]
 
 
-# --- one session -------------------------------------------------------------------------------------------------
+# --- one session --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -208,7 +213,7 @@ async def test_a_replaced_session_is_closed_if_its_state_cannot_be_read_because_
     assert len(driver.open) == 1
 
 
-# --- the report --------------------------------------------------------------------------------------------------
+# --- the report ---------------------------------------------------------------------------------------------
 
 
 def raised(error: Exception) -> Exception:

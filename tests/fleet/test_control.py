@@ -20,7 +20,10 @@ CONTROL_TIMEOUT_S, RECHECK_S = 1.0, 5.0
 
 @dataclass
 class World:
-    """A network on which the hosts in `up` accept connections. Records the connections and the reported stalls."""
+    """A network on which the hosts in `up` accept connections.
+
+    Records the connections and the reported stalls.
+    """
 
     up: set[str] = field(default_factory=set)
     hanging: set[str] = field(default_factory=set)

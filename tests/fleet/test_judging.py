@@ -106,7 +106,7 @@ async def test_a_fact_that_is_no_receipt_waits_for_room(nursery, autojump_clock)
     assert len(facts) == FACTS_MAX - JUDGED_TOGETHER + 1
 
 
-# --- more facts than can be judged ---------------------------------------------------------------------------------
+# --- more facts than can be judged --------------------------------------------------------------------------
 
 
 class Watching:
@@ -151,7 +151,10 @@ async def run_for(seconds: float, task: JudgeTask) -> None:
 
 @pytest.fixture
 async def judge():
-    """Return a function that lets ten seconds pass and judges facts. It returns the reported overloads and the number of lookups."""
+    """Return a function that lets ten seconds pass and judges facts.
+
+    It returns the reported overloads and the number of lookups.
+    """
 
     async def judged(*facts: Fact, discarded_at: float | None = None) -> tuple[list[Stalled], int]:
         events: list[Event] = []
@@ -198,7 +201,10 @@ async def test_facts_that_found_a_full_queue_are_judged_too(running, autojump_cl
 
 
 class Paced(Watching):
-    """A running judge that records when it is advanced and the delays of the agent. It raises the `alarms` when it is next advanced."""
+    """A running judge that records when it is advanced and the delays of the agent.
+
+    It raises the `alarms` when it is next advanced.
+    """
 
     def __init__(self, nursery, tolerated_latency_s: float = 0.5) -> None:
         self.queue, self.times, self.delays, self.alarms = FactQueue(), [], [], []

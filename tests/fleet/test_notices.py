@@ -1,4 +1,6 @@
-"""Agents name failed heartbeats in their own heartbeats, so that each agent exports its part of the traces."""
+"""Agents name failed heartbeats in their own heartbeats, so that each agent exports its part of the
+traces.
+"""
 
 from itertools import count
 
@@ -74,7 +76,10 @@ class AgentStub:
         self.notices.handlers(records.failed(heartbeat))
 
     def beat(self, *others: "AgentStub", is_accepted: bool = True) -> int:
-        """Let each sender send a heartbeat, which the canaries of the others receive. Return the number of names in them."""
+        """Let each sender send a heartbeat, which the canaries of the others receive.
+
+        Return the number of names in them.
+        """
         self.seq, named = self.seq + 1, 0
         for sender in self.senders:
             history, at = self.histories[sender.name], float(self.seq)

@@ -1,4 +1,7 @@
-"""A whole fleet on a chat whose sessions work, while new sessions, reads or sends fail. In virtual time, with the default settings."""
+"""A whole fleet on a chat whose sessions work, while new sessions, reads or sends fail.
+
+In virtual time, with the default settings.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -111,7 +114,10 @@ def is_resolved(simulation: Simulation) -> bool:
     [("refused", NODES, 1.0, False), ("hangs", NODES[1:2], 4.0, False), ("reset", NODES[1:2], 4.0, True)],
 )
 def test_failing_handshakes_page_as_unconnectable(handshake, nodes, period_s, resolves):
-    """The renewal of sessions decides when it pages, and the period does not. So the long runs have fewer heartbeats."""
+    """The renewal of sessions decides when it pages, and the period does not.
+
+    So the long runs have fewer heartbeats.
+    """
 
     async def timeline(simulation: Simulation) -> None:
         network = simulation.network

@@ -1,4 +1,7 @@
-"""How soon a canary connects again, and what it reports of a session on which nothing arrives. In virtual time."""
+"""How soon a canary connects again, and what it reports of a session on which nothing arrives.
+
+In virtual time.
+"""
 
 import itertools
 
@@ -105,7 +108,10 @@ async def test_only_the_first_renewal_is_early_if_the_plan_says_so(nursery, auto
     ("after_s", "has_heartbeat", "is_reported"), [(1.0, False, True), (0.3, False, False), (1.0, True, False)]
 )
 async def test_a_sign_of_life_is_reported_once(after_s, has_heartbeat, is_reported, autojump_clock):
-    """A repetition would look like new data from a chat that has fallen silent. A new session and a heartbeat are signs too."""
+    """A repetition would look like new data from a chat that has fallen silent.
+
+    A new session and a heartbeat are signs too.
+    """
 
     class Reader:
         def read_receipt(self, receipt: Receipt) -> str:

@@ -1,4 +1,6 @@
-"""Reports of a sender reach the receivers in other agents, and the store is searched for what does not arrive."""
+"""Reports of a sender reach the receivers in other agents, and the store is searched for what does not
+arrive.
+"""
 
 import pytest
 import trio
@@ -34,7 +36,9 @@ def local_clock() -> MachineClock:
 
 
 def read_by(receiving: MachineClock, sending: MachineClock, message: Heartbeat):
-    """Return what the agent with the clock `receiving` reads in the first heartbeat of the one with `sending`."""
+    """Return what the agent with the clock `receiving` reads in the first heartbeat of the one with
+    `sending`.
+    """
     reported = SendHistory(sending).add_report(message, message.due_at)
     return RemoteReader("far", receiving).read_receipt(arrived(reported, at=message.due_at + 0.1))
 

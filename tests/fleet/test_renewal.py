@@ -1,4 +1,6 @@
-"""Heartbeats that are under way while a canary replaces its session: each is reported once, and no shard is blamed."""
+"""Heartbeats that are under way while a canary replaces its session: each is reported once, and no shard is
+blamed.
+"""
 
 from math import inf
 from random import Random
@@ -34,11 +36,14 @@ OVERLAP_S = 1.0
 RENEW_S = 20.0
 
 
-# --- the end of the old session ------------------------------------------------------------------------------
+# --- the end of the old session -----------------------------------------------------------------------------
 
 
 class Renewal(PlannedDriver):
-    """The steps of all sessions begin when the second one is reported. The report of a receipt takes `report_s`, if that is set."""
+    """The steps of all sessions begin when the second one is reported.
+
+    The report of a receipt takes `report_s`, if that is set.
+    """
 
     def __init__(self, *sessions: PlannedSession, report_s: float | None = None) -> None:
         self._renewed, self._report_s = trio.Event(), report_s
@@ -172,7 +177,9 @@ async def test_a_renewal_that_is_due_while_a_session_opens_is_left_out(nursery, 
 async def test_a_heartbeat_that_arrives_as_the_old_session_is_released_is_reported_once(
     nursery, autojump_clock, old_s: float, new_s: float
 ):
-    """If the receipt of the old session was counted and not reported, the copy on the new session would be ignored."""
+    """If the receipt of the old session was counted and not reported, the copy on the new session would be
+    ignored.
+    """
     driver = Renewal(PlannedSession(receipt_s=old_s), PlannedSession(receipt_s=new_s), report_s=0.0)
     await driver.play(nursery)
     (received,) = (fact for fact in driver.facts if isinstance(fact, Received))
@@ -247,7 +254,7 @@ async def test_the_answer_to_a_heartbeat_may_arrive_over_a_session_that_was_repl
     assert driver.kinds() == [Attached, Sent, Attached, Tried, Acked]
 
 
-# --- on a chat in memory -----------------------------------------------------------------------------------------------
+# --- on a chat in memory ------------------------------------------------------------------------------------
 
 
 def renewals(simulation: Simulation) -> dict[str, float]:
@@ -269,7 +276,10 @@ def oldest_socket(network: MemoryNetwork, user: str):
 
 @pytest.fixture(scope="module")
 def first_renewals() -> list[tuple[float, str]]:
-    """Return the time at which each member first replaces its session in a run without a fault, and its name. The earliest is first."""
+    """Return the time at which each member first replaces its session in a run without a fault, and its name.
+
+    The earliest is first.
+    """
 
     async def wait(simulation: Simulation) -> None:
         await trio.sleep(RENEW_S)
@@ -375,7 +385,7 @@ def test_copies_from_a_replaced_session_are_not_duplicates_when_the_new_session_
     assert not any(Flag.DUPLICATED in one.flags for one in simulation.settled())
 
 
-# --- a fault of new sessions ---------------------------------------------------------------------------------------------------------
+# --- a fault of new sessions --------------------------------------------------------------------------------
 
 
 class SilentOnNewSessions(MemoryNetwork):

@@ -69,7 +69,8 @@ def healthy() -> Simulation:
 
 @pytest.fixture(scope="module")
 def renewing() -> tuple[Simulation, list[Counter[str]]]:
-    """Return a run in which sessions are renewed, and the number of sessions of each user at every tenth of a second.
+    """Return a run in which sessions are renewed, and the number of sessions of each user at every tenth of a
+    second.
 
     The chat revokes all tokens after five seconds, and has no fault.
     """
@@ -429,7 +430,7 @@ def test_a_wrong_clock_of_the_machine_is_reported_after_the_configured_time():
     assert wrong.at - wrong.since_at == pytest.approx(3.0, abs=0.5)
 
 
-# --- outsiders -----------------------------------------------------------------------------------------------------
+# --- outsiders ----------------------------------------------------------------------------------------------
 
 
 def outsiders(simulation: Simulation) -> set[str]:
@@ -449,7 +450,7 @@ def test_a_heartbeat_that_an_outsider_receives_is_reported():
     assert leaked == {(message, user) for message, user in told if user in outsiders(simulation)}
 
 
-# --- renewed sessions ----------------------------------------------------------------------------------------------
+# --- renewed sessions ---------------------------------------------------------------------------------------
 
 
 def attachments(simulation: Simulation) -> dict[str, list[Attached]]:
@@ -546,7 +547,7 @@ def test_a_fault_of_old_sessions_does_not_affect_new_sessions():
     assert simulation.disagreements() == []
 
 
-# --- why a session ended -------------------------------------------------------------------------------------------
+# --- why a session ended ------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("code", "violation"), [(1001, False), (1000, True)])
@@ -564,7 +565,7 @@ def test_the_end_of_a_session_reports_whether_the_shard_broke_its_protocol(code:
     assert first == {"us-east-at-us-east-1": violation, "us-east-outside-us-east-1": violation}
 
 
-# --- faults of the agent itself -------------------------------------------------------------------------------------------------
+# --- faults of the agent itself -----------------------------------------------------------------------------
 
 
 class Failing(MemoryNetwork):

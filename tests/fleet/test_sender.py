@@ -288,7 +288,7 @@ def test_no_extra_heartbeats_are_sent_on_a_shard_at_its_rate_limit():
         assert all(after - before > 0.99 for before, after in itertools.pairwise(due))
 
 
-# --- a chat that refuses the sender -----------------------------------------------------------------------------------
+# --- a chat that refuses the sender -------------------------------------------------------------------------
 
 
 class Limited:
@@ -386,7 +386,10 @@ async def test_extra_heartbeats_begin_and_end_between_two_regular_ones(autojump_
 
 
 async def test_a_refusal_is_excused_while_the_chat_may_have_accepted_another_heartbeat(autojump_clock):
-    """The chat accepts one message in 5 s. It is so slow that its acceptances arrive after the refusals, or never."""
+    """The chat accepts one message in 5 s.
+
+    It is so slow that its acceptances arrive after the refusals, or never.
+    """
 
     class Slow(Limited):
         async def send(self, canary, heartbeat) -> Accepted:
@@ -459,7 +462,7 @@ async def test_a_limit_on_every_other_heartbeat_counts_despite_a_short_one_at_th
     assert [fact.excused for fact in facts if isinstance(fact, Refused)] == [True, False, False, False]
 
 
-# --- connections -------------------------------------------------------------------------------------------------------
+# --- connections --------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,6 @@
-"""Two agents on the same chats, with the driver for Stream Chat: one for each region, or both for one region."""
+"""Two agents on the same chats, with the driver for Stream Chat: one for each region, or both for one
+region.
+"""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,6 @@
-"""Bodies of HTTP answers: their size is limited, packed or not, and what cannot be unpacked is an error of the server."""
+"""Bodies of HTTP answers: their size is limited, packed or not, and what cannot be unpacked is an error of
+the server.
+"""
 
 import gzip
 import zlib

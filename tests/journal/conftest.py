@@ -8,7 +8,10 @@ def path(tmp_path):
 
 @pytest.fixture
 def batch_rows(monkeypatch):
-    """Prune and salvage journals in small batches, so that a small journal needs several. Return the rows of a batch."""
+    """Prune and salvage journals in small batches, so that a small journal needs several.
+
+    Return the rows of a batch.
+    """
     monkeypatch.setattr("canary.journal.writer.PRUNED_AT_ONCE", 100)
     monkeypatch.setattr("canary.journal.salvage.CHUNK_ROWS", 100)
     return 100

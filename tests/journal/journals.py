@@ -62,7 +62,10 @@ def without_sums(path):
     """Turn a journal into one of format 6."""
     execute(
         path,
-        "DROP TABLE sums; DROP TABLE probes; DROP TABLE probe_sums; DELETE FROM meta WHERE name = 'sums'; PRAGMA user_version = 6",
+        (
+            "DROP TABLE sums; DROP TABLE probes; DROP TABLE probe_sums; "
+            "DELETE FROM meta WHERE name = 'sums'; PRAGMA user_version = 6"
+        ),
     )
 
 
@@ -90,7 +93,8 @@ def child(script, *arguments):
 
 
 def full_disk(path, spare_bytes=0):
-    """Let no file of this process grow beyond the current size of the journal's write-ahead log, plus `spare_bytes`.
+    """Let no file of this process grow beyond the current size of the journal's write-ahead log, plus
+    `spare_bytes`.
 
     SQLite then gets the same errors as from a full disk.
     """
@@ -129,5 +133,8 @@ def damage(path, first_page=0, size=100):
 
 
 def damage_results(path):
-    """Damage the second half of a full journal, which contains only results of heartbeats. Opening it does not read them."""
+    """Damage the second half of a full journal, which contains only results of heartbeats.
+
+    Opening it does not read them.
+    """
     damage(path, first_page=path.stat().st_size // PAGE_BYTES // 2)

@@ -34,7 +34,10 @@ PLAN = DeliveryPlan(1, 3, 5, 10, 10, tuple(Member(name, "us-east", "us-east") fo
 
 
 def beats(begin_at, count):
-    """Return the results of a heartbeat a second, each with two deliveries. Their ids differ from those of any other time."""
+    """Return the results of a heartbeat a second, each with two deliveries.
+
+    Their ids differ from those of any other time.
+    """
     return [closed(heartbeat(int(at) + 10 * YEAR, float(at))) for at in range(begin_at, begin_at + count)]
 
 
@@ -247,7 +250,10 @@ def test_plans_with_a_wrong_year_do_not_displace_right_ones(path):
 
 
 def test_the_years_of_a_jump_are_not_counted_step_by_step(path):
-    """With a sender in another agent, each period is due. No plan of the second run shows that the first one has ended."""
+    """With a sender in another agent, each period is due.
+
+    No plan of the second run shows that the first one has ended.
+    """
     with running(path, 0) as journal:
         record_plan(journal, replace(PLAN, remote_senders=(Member(SENDER, "us-east", "far"),)), WALL_OFFSET_S)
         journal.append([Attached(NEAR, 0.0, "n1", "b1", "c1"), *beats(0, 5)])

@@ -20,11 +20,17 @@ ROW_OF_FORMAT_5 = (
     "804189374bc7cb000000000000000092cb4059804189374bc7cb4059804189374bc792cb40598046cfb2b041cb40598851eb851e"
     "b8c0c4020000313925a6"
 )
-"""`arrived(2, 0.00432198, 0.13)` in hexadecimal, as an earlier version has written it. It must never change."""
+"""`arrived(2, 0.00432198, 0.13)` in hexadecimal, as an earlier version has written it.
+
+It must never change.
+"""
 
 
 def arrived(seq, *latencies_s, shape=None, **changes):
-    """Return a heartbeat that arrived at both receivers. `changes` are values of its result at the last receiver."""
+    """Return a heartbeat that arrived at both receivers.
+
+    `changes` are values of its result at the last receiver.
+    """
     of = replace(heartbeat(seq, 100.0 + seq), shape=shape or Shape())
     near, far = (
         replace(one, received_at=of.due_at + latency_s)

@@ -1,4 +1,6 @@
-"""What an agent does with a journal that is damaged, deleted, replaced, already in use, or on a disk that refuses."""
+"""What an agent does with a journal that is damaged, deleted, replaced, already in use, or on a disk that
+refuses.
+"""
 
 import fcntl
 import os
@@ -38,7 +40,10 @@ def opened(path, intervals=AT_EACH_CALL):
 pytestmark = pytest.mark.usefixtures("batch_rows")
 
 FEW, MANY = 20, 600
-"""Numbers of closed heartbeats. MANY are more than a replacement copies at once, and fill most pages of the file."""
+"""Numbers of closed heartbeats.
+
+MANY are more than a replacement copies at once, and fill most pages of the file.
+"""
 
 
 def fill(journal, count=FEW):
@@ -63,7 +68,10 @@ def filled(path, original):
 
 @pytest.fixture
 def connections(monkeypatch):
-    """Return the open connections to SQLite files. A list has them, because Python closes those without a reference."""
+    """Return the open connections to SQLite files.
+
+    A list has them, because Python closes those without a reference.
+    """
     found, connect = [], sqlite3.connect
 
     class Tracked(sqlite3.Connection):
@@ -94,7 +102,7 @@ def set_aside(path):
     return sorted(found for found in path.parent.glob(f"{path.name}.2*") if found.suffix[-1] == "Z")
 
 
-# --- damaged at the start --------------------------------------------------------------------------------------------
+# --- damaged at the start -----------------------------------------------------------------------------------
 
 
 def cut_in_half(path):
@@ -288,7 +296,7 @@ def test_damage_that_only_a_reader_meets_is_repaired_by_the_agent(path, filled):
         assert journal.incidents() == [incident()]
 
 
-# --- lost while the agent runs ---------------------------------------------------------------------------------------
+# --- lost while the agent runs ------------------------------------------------------------------------------
 
 
 def move_away(path):
@@ -435,14 +443,16 @@ def test_a_journal_that_the_agent_cannot_open_again_for_a_moment_is_written_and_
 
 @pytest.mark.parametrize("files", range(4))
 def test_a_journal_that_its_agent_cannot_open_to_read_raises_a_journal_error(path, files):
-    """SQLite opens up to three files, and keeps one that is closed while the same process writes the journal."""
+    """SQLite opens up to three files, and keeps one that is closed while the same process writes the
+    journal.
+    """
     with opened(path) as journal:
         fill(journal)
         with no_more_files(but=files), suppress(JournalError), follow(path) as follower:
             assert follower.last().heartbeat.seq == FEW
 
 
-# --- a disk that refuses ---------------------------------------------------------------------------------------------
+# --- a disk that refuses ------------------------------------------------------------------------------------
 
 
 def patient(path):
@@ -483,7 +493,7 @@ def test_an_agent_continues_the_incidents_of_a_journal_that_it_can_only_read(pat
                 journal.append([sent(2)])
 
 
-# --- two agents ------------------------------------------------------------------------------------------------------
+# --- two agents ---------------------------------------------------------------------------------------------
 
 
 def test_a_second_agent_cannot_write_the_same_journal_under_any_name(path, tmp_path):
@@ -512,7 +522,7 @@ def test_an_agent_does_not_take_a_file_that_another_agent_has_begun_to_write(pat
         journal.append([sent(1)])
 
 
-# --- file systems ----------------------------------------------------------------------------------------------------
+# --- file systems -------------------------------------------------------------------------------------------
 
 
 def mount_as(kind, path, monkeypatch):
@@ -543,7 +553,7 @@ def test_the_type_of_a_file_system_is_read_from_the_system(path, monkeypatch, ki
     assert file.is_on_network(path) is is_remote
 
 
-# --- connections -----------------------------------------------------------------------------------------------------
+# --- connections --------------------------------------------------------------------------------------------
 
 
 def test_a_reader_closes_the_journal_that_was_replaced(path, connections):

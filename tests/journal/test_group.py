@@ -1,4 +1,6 @@
-"""Tests the journals of two agents that are read as one: one in us-east, which sends, and one in singapore."""
+"""Tests the journals of two agents that are read as one: one in us-east, which sends, and one in
+singapore.
+"""
 
 import shutil
 from pathlib import Path

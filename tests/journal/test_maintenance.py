@@ -1,4 +1,6 @@
-"""Maintenance windows are stored in the journal by any process, and the running agent reports their begin and end."""
+"""Maintenance windows are stored in the journal by any process, and the running agent reports their begin and
+end.
+"""
 
 import threading
 from contextlib import asynccontextmanager
@@ -88,7 +90,7 @@ def test_a_window_that_cannot_be_decoded_is_ignored(path):
         assert read_windows(journal, NOW) == [WINDOW]
 
 
-# --- the report to the agent -------------------------------------------------------------------------------------------
+# --- the report to the agent --------------------------------------------------------------------------------
 
 
 RATE = 100
@@ -123,7 +125,10 @@ class Reporting:
 
 @pytest.fixture
 def fast_clock():
-    """Trio's clock for a test that has it as an argument. It must not jump, because the journal is read in a thread."""
+    """Trio's clock for a test that has it as an argument.
+
+    It must not jump, because the journal is read in a thread.
+    """
     return trio.testing.MockClock(rate=RATE)
 
 

@@ -1,4 +1,6 @@
-"""The format of the journal: events are read back as they were written, also from files of earlier versions."""
+"""The format of the journal: events are read back as they were written, also from files of earlier
+versions.
+"""
 
 import pytest
 from msgspec.structs import replace

@@ -52,7 +52,8 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path, copied):
     ]
     written(path, *changes)
     execute(path, "DELETE FROM transitions; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
-    # The page with the key of this row. Another one may have only the end of a long row, and an open incident is then repaired.
+    # The page with the key of this row. Another one may have only the end of a long row, and an open incident
+    # is then repaired.
     page = path.read_bytes().index(b"i1200") // PAGE_BYTES
     with path.open("r+b") as file:
         file.seek(page * PAGE_BYTES)

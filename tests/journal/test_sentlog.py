@@ -38,7 +38,9 @@ def test_an_incomplete_line_is_left_out(tmp_path):
 
 @pytest.mark.parametrize("remove", [Path.unlink, lambda path: path.rename(path.with_name("moved"))])
 def test_a_log_that_was_moved_or_deleted_is_continued_in_a_new_file(tmp_path, remove):
-    """Otherwise the old file would grow without limit, and the next run would not know the heartbeats in it."""
+    """Otherwise the old file would grow without limit, and the next run would not know the heartbeats
+    in it.
+    """
     path = tmp_path / "log"
     log = SentLog(path)
     log.append(LINES)

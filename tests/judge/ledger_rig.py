@@ -56,7 +56,10 @@ def canary(name: CanaryName, sends: bool = False) -> Canary:
 
 @dataclass
 class Rig:
-    """A ledger, its clock, and an auditor that answers its questions. Times count from the intended time of the first heartbeat."""
+    """A ledger, its clock, and an auditor that answers its questions.
+
+    Times count from the intended time of the first heartbeat.
+    """
 
     receivers: tuple[CanaryName, ...] = (SENDER, FAR)
     outsiders: tuple[CanaryName, ...] = ()
@@ -215,7 +218,9 @@ def flags(rig: Rig, beat: Heartbeat) -> frozenset[Flag]:
 
 
 def sample(rig: Rig) -> Heartbeat:
-    """Send heartbeats that arrive everywhere at once, up to the first that is sampled for a look-up; return that one."""
+    """Send heartbeats that arrive everywhere at once, up to the first that is sampled for a look-up; return
+    that one.
+    """
     assert rig.ledger.unsettled == 0
     while rig.ledger.unsettled == 0:
         beat = rig.send()

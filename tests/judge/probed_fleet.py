@@ -46,8 +46,9 @@ from canary.plan import Plan, make_plan
 from canary.probe_plan import ADDRESSED, ProbeGroup, addressed_place
 
 Fault = Callable[[str, str, str, float], str]
-"""Takes a function, the sender's node, the receiver's node and the time. Returns `refused` or `unanswered` (read for the first
-receiver), `lost`, `altered`, or an empty text if all goes well."""
+"""Takes a function, the sender's node, the receiver's node and the time. Returns `refused` or `unanswered`
+(read for the first receiver), `lost`, `altered`, or an empty text if all goes well.
+"""
 
 
 def healthy(function: str, sender: str, receiver: str, at: float) -> str:
@@ -62,7 +63,10 @@ def plan_with(
     detection: Detection = Detection(),  # noqa: B008
     oracles: tuple[Oracle, ...] = (),
 ) -> Plan:
-    """Return a plan with one prober on each node, which is also the receiver there. The first shard has the nodes n1, n2 and so on."""
+    """Return a plan with one prober on each node, which is also the receiver there.
+
+    The first shard has the nodes n1, n2 and so on.
+    """
     names = ["chat", *(f"chat{number}" for number in range(2, shards + 1))]
     config = Config(
         "t",
@@ -103,7 +107,10 @@ def fails(functions: str, fate: str, begin: float, end: float = inf, where: str 
 
 
 class ProbedFleet:
-    """Sends the heartbeats and probes of a plan to its judge. `silent` names functions for which it sends nothing."""
+    """Sends the heartbeats and probes of a plan to its judge.
+
+    `silent` names functions for which it sends nothing.
+    """
 
     def __init__(
         self,
@@ -130,7 +137,9 @@ class ProbedFleet:
             if one.function.name not in silent
         }
         self._busy_until: dict[tuple[str, str, CanaryName], float] = {}
-        """When the probe of an exclusive function ends that has a user as its sender or as its only receiver."""
+        """When the probe of an exclusive function ends that has a user as its sender or as its only
+        receiver.
+        """
         self._extra_rounds = Counter[tuple[str, CanaryName]]()
         self._short_until: dict[tuple[str, str], float] = {}
         senders = [(TEXT, plan.config.heartbeat.period_s, plan.canaries)]

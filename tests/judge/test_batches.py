@@ -28,7 +28,9 @@ SECONDS = 230
 
 @cache
 def findings() -> tuple[Finding | Batch, ...]:
-    """Return what a judge finds in a fleet in which a few messages arrive ever later, and a few are missing."""
+    """Return what a judge finds in a fleet in which a few messages arrive ever later, and a few are
+    missing.
+    """
     watch = Watch(
         PLAN.config, PLAN.canaries, PLAN.routes, WALL_OFFSET_S, lambda wall: IncidentId(f"{wall:.0f}")
     )
@@ -59,7 +61,9 @@ def test_facts_that_are_judged_together_have_the_same_results():
 
 
 def results(together: bool) -> Counter[Finding]:
-    """Return what a judge finds that gets the facts of each tenth of a second in a random order, after the sent heartbeats."""
+    """Return what a judge finds that gets the facts of each tenth of a second in a random order, after the
+    sent heartbeats.
+    """
     watch, random, found = watch_over(PLAN), Random(1), Counter[Finding]()
     for tick, moments in groupby(traffic(PLAN, 20), key=lambda moment: int(10 * moment[0])):
         facts = [fact for _, fact in moments]

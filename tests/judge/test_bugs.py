@@ -1,4 +1,6 @@
-"""A bug in the incident code or in the judge of a function is confined: text still pages, and nothing looks healthy."""
+"""A bug in the incident code or in the judge of a function is confined: text still pages, and nothing looks
+healthy.
+"""
 
 from collections.abc import Callable
 from math import inf

@@ -14,7 +14,10 @@ def kinds(of: Closed) -> list[Kind]:
 
 
 def asked(*answers: bool, oracle: Oracle = Oracle.STORED, **said: bool) -> Closed:
-    """A heartbeat that was delivered everywhere and looked up. `said`: the final answers of store and replay."""
+    """A heartbeat that was delivered everywhere and looked up.
+
+    `said`: the final answers of store and replay.
+    """
     looks = [replace(looked(heartbeat(), oracle, found), asker=FAR) for found in answers]
     ends = [replace(settled(heartbeat(), receiver), **said) for receiver in (NEAR, FAR)]
     return closed(heartbeat(), *ends, looks=tuple(looks))
@@ -70,7 +73,7 @@ def test_the_worst_failure_comes_first():
     assert set(GRAVITY) == set(Kind)
 
 
-# --- look-ups ------------------------------------------------------------------------------------------------------
+# --- look-ups -----------------------------------------------------------------------------------------------
 
 
 def test_a_look_up_that_finds_the_heartbeat_is_no_failure():

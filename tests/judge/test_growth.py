@@ -1,4 +1,6 @@
-"""The memory of the judge levels off, although each hour brings new names of nodes and builds, and an incident."""
+"""The memory of the judge levels off, although each hour brings new names of nodes and builds, and an
+incident.
+"""
 
 import gc
 from types import FunctionType, ModuleType
@@ -16,7 +18,10 @@ PERIOD_S = 40.0
 
 
 class DeployingFleet(ProbedFleet):
-    """Every hour all nodes get a new build, and every second hour a new name. Five minutes later sends fail for a while."""
+    """Every hour all nodes get a new build, and every second hour a new name.
+
+    Five minutes later sends fail for a while.
+    """
 
     def __init__(self) -> None:
         self._plan = plan_with([], period_s=PERIOD_S)

@@ -1,4 +1,6 @@
-"""Users of the probes that fail as accounts become an incident about users, unless their node explains the failure."""
+"""Users of the probes that fail as accounts become an incident about users, unless their node explains the
+failure.
+"""
 
 import pytest
 

@@ -308,7 +308,8 @@ def restart(fleet: ProbedFleet, canary: Canary, at: float, down_s: float = 5.0) 
 
 @pytest.mark.parametrize("fate", ["lost", "refused"])
 def test_a_rolling_deploy_in_which_every_restart_fails_probes_pages_no_one_and_fails_no_result(fate):
-    # A node drains for 25 s where calls are refused, and is then down for 5 s. The other nodes fail meanwhile too.
+    # A node drains for 25 s where calls are refused, and is then down for 5 s. The other nodes fail meanwhile
+    # too.
     restarts = [(60.0 * number, f"n{number % 3 + 1}") for number in range(1, 5)]
 
     def fault(function: str, sender: str, receiver: str, at: float) -> str:

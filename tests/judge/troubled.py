@@ -1,4 +1,6 @@
-"""Random facts about a small fleet in which most heartbeats go well, and everything else happens now and then."""
+"""Random facts about a small fleet in which most heartbeats go well, and everything else happens now and
+then.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -72,7 +74,10 @@ def facts(random: Random) -> Iterator[Fact]:
 
 
 def findings(seed: int, together: bool = True) -> list[Counter[Finding]]:
-    """Return what a ledger finds in each quarter of a second. It gets the facts of this time in one call, or one by one."""
+    """Return what a ledger finds in each quarter of a second.
+
+    It gets the facts of this time in one call, or one by one.
+    """
     canaries = [canary(name, sends=name in SENDERS) for name in NODES]
     ledger = Ledger(canaries, [Route(a, b) for a in SENDERS for b in MEMBERS], TIMES, SESSION_DOWN_S)
     numbers, found = count(), []

@@ -1,4 +1,6 @@
-"""The PromQL expressions of the shipped rules and dashboard, and the real Prometheus programs that check them."""
+"""The PromQL expressions of the shipped rules and dashboard, and the real Prometheus programs that check
+them.
+"""
 
 import json
 import re
@@ -78,7 +80,7 @@ def filled(expression: str) -> str:
     return expression
 
 
-# --- names ---------------------------------------------------------------------------------------------------------
+# --- names --------------------------------------------------------------------------------------------------
 
 
 def check_names(expression: str) -> None:
@@ -122,7 +124,7 @@ def labels_of(name: str, recorded: set[str]) -> set[str]:
     }
 
 
-# --- the programs --------------------------------------------------------------------------------------------------
+# --- the programs -------------------------------------------------------------------------------------------
 
 
 @cache

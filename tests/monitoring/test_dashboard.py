@@ -1,6 +1,8 @@
-"""Check the shipped dashboard: its metrics exist, Prometheus accepts its expressions, and it has the types that Grafana requires.
+"""Check the shipped dashboard: its metrics exist, Prometheus accepts its expressions, and it has the types
+that Grafana requires.
 
-Grafana itself is in no package registry, but its types are (npm `@grafana/schema`). `package-lock.json` in this folder pins them.
+Grafana itself is in no package registry, but its types are (npm `@grafana/schema`). `package-lock.json` in
+this folder pins them.
 """
 
 import json
@@ -97,7 +99,9 @@ def test_links_lead_to_existing_pages():
 
 @pytest.mark.e2e
 def test_prometheus_accepts_every_expression(tmp_path):
-    """The expressions are written as rules, because promtool checks expressions without a server only in a rule file."""
+    """The expressions are written as rules, because promtool checks expressions without a server only in a
+    rule file.
+    """
     asked = [query for panel in panels() for query in queries(panel)]
     rules = [{"record": f"asked:{number}", "expr": query} for number, query in enumerate(asked)]
     path = tmp_path / "asked.yml"
@@ -105,7 +109,7 @@ def test_prometheus_accepts_every_expression(tmp_path):
     check_accepts("promtool", "check", "rules", path)
 
 
-# --- Grafana's types -----------------------------------------------------------------------------------------------
+# --- Grafana's types ----------------------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")

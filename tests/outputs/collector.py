@@ -1,6 +1,7 @@
 """Small OTLP receivers for traces over HTTP and gRPC.
 
-They can reject requests or single spans, and ask for a pause. The one for HTTP can also hang, stop and restart.
+They can reject requests or single spans, and ask for a pause. The one for HTTP can also hang, stop and
+restart.
 """
 
 import gzip
@@ -48,10 +49,11 @@ class Span:
 class Collector:
     """OTLP/HTTP receiver that listens on loopback inside `with`.
 
-    `answer(spans)` returns the HTTP status of each request, or the list of spans that a partial success rejects. Requests
-    with more than `bytes_max` bytes get status 413. `headers` are added to each answer. A `page` replaces each answer by an
-    HTML page with status 200, and nothing is stored. With a `certificate` of trustme it uses TLS. It then accepts only
-    clients with a certificate of the authority `clients`, if this is given. `forward` is called with what is accepted.
+    `answer(spans)` returns the HTTP status of each request, or the list of spans that a partial success
+    rejects. Requests with more than `bytes_max` bytes get status 413. `headers` are added to each answer. A
+    `page` replaces each answer by an HTML page with status 200, and nothing is stored. With a `certificate`
+    of trustme it uses TLS. It then accepts only clients with a certificate of the authority `clients`, if
+    this is given. `forward` is called with what is accepted.
     """
 
     def __init__(self, answer: Callable[[list[Span]], int | list[Span]] = lambda spans: 200, **options):
@@ -206,11 +208,11 @@ def _value(value):
 
 
 class GrpcCollector(trace_service_pb2_grpc.TraceServiceServicer):
-    """OTLP/gRPC receiver that listens on loopback inside `with`. It refuses messages above 4 MiB, the default of gRPC.
+    """OTLP/gRPC receiver that listens on loopback inside `with`.
 
-    `answer(spans)` returns the status of each request, or the list of spans that a partial success rejects.
-    `retry_after_s` is the RetryInfo of each error; None: errors have none. `certificate`, `clients` and `forward` are those of
-    `Collector`.
+    It refuses messages above 4 MiB, the default of gRPC. `answer(spans)` returns the status of each request,
+    or the list of spans that a partial success rejects. `retry_after_s` is the RetryInfo of each error; None:
+    errors have none. `certificate`, `clients` and `forward` are those of `Collector`.
     """
 
     def __init__(

@@ -99,7 +99,9 @@ HOSTILE = (
     # Line ends for `str.splitlines`, marks that reverse the direction of what follows, and fields of formats.
     "\x0b\x0c\x1c\x85\u2028\u2029\u202e\u2066\u200f{0.__class__} {} %s",
 )
-"""Each is shorter than 40 characters, because a report shortens texts from outside and merges those that are equal then."""
+"""Each is shorter than 40 characters, because a report shortens texts from outside and merges those that are
+equal then.
+"""
 texts = st.lists(st.sampled_from(HOSTILE), min_size=1, max_size=4).map("".join)
 thorough = settings(
     max_examples=settings().max_examples // 3,

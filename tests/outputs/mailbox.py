@@ -1,4 +1,7 @@
-"""A small SMTP server that receives alerts. It can refuse messages, addresses and passwords, hang, and use TLS."""
+"""A small SMTP server that receives alerts.
+
+It can refuse messages, addresses and passwords, hang, and use TLS.
+"""
 
 import asyncio
 import email
@@ -20,9 +23,9 @@ ACCEPT = "250 OK"
 class Mailbox:
     """SMTP server that listens on loopback inside `with`.
 
-    `answer(recipient, number)` returns the server's answer to the whole message, `answer_recipient(recipient)` that to its
-    address, and `answer_sender(sender)` that to the sender's. With `password`, clients must log in. `tls` is offered as STARTTLS, or
-    used from the start.
+    `answer(recipient, number)` returns the server's answer to the whole message,
+    `answer_recipient(recipient)` that to its address, and `answer_sender(sender)` that to the sender's. With
+    `password`, clients must log in. `tls` is offered as STARTTLS, or used from the start.
     """
 
     def __init__(
@@ -61,7 +64,8 @@ class Mailbox:
             secured = {"ssl_context": self._tls}
         else:
             secured = {"tls_context": self._tls, "require_starttls": True} if self._tls else {}
-        # aiosmtpd warns of a login that is required without STARTTLS, even if the connection is encrypted from the start.
+        # aiosmtpd warns of a login that is required without STARTTLS, even if the connection is encrypted
+        # from the start.
         needs_starttls = "tls_context" in secured
         login = {
             "authenticator": self._log_in,

@@ -80,7 +80,9 @@ def skipped(of: Probed, remedy: str = "") -> Probed:
 def function_incident(
     function: str = "edit", at: float = 235.0, change: Change = Change.OPENED
 ) -> IncidentChanged:
-    """Return a change of an incident in which a function does not reach the second node from the time 100 on."""
+    """Return a change of an incident in which a function does not reach the second node from the time
+    100 on.
+    """
     found = replace(
         incident(name=f"i-{function}"),
         function=function,

@@ -40,7 +40,9 @@ class Request:
 
 @cache
 def loopback_tls() -> tuple[trustme.CA, ssl.SSLContext]:
-    """Return an authority that no client trusts by default, and the settings of a server with its certificate for 127.0.0.1."""
+    """Return an authority that no client trusts by default, and the settings of a server with its certificate
+    for 127.0.0.1.
+    """
     authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(tls)
     return authority, tls

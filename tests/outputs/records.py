@@ -1,4 +1,6 @@
-"""Events of a small fleet: two nodes of the shard `us-east`, one sender, and its heartbeats with their results."""
+"""Events of a small fleet: two nodes of the shard `us-east`, one sender, and its heartbeats with their
+results.
+"""
 
 from array import array
 from collections.abc import AsyncIterator, Iterable
@@ -141,7 +143,10 @@ def completed(of: Heartbeat, *routes: Settled) -> Completed:
 
 
 def failed(of: Heartbeat) -> Closed:
-    """Return a heartbeat that arrived at the near receiver and not at the far one. Store and replay have it."""
+    """Return a heartbeat that arrived at the near receiver and not at the far one.
+
+    Store and replay have it.
+    """
     return closed(
         of,
         settled(of),
@@ -175,7 +180,9 @@ def counted(due_at: float, deliveries: Availability, shard: str = "us-east") -> 
 
 
 def with_counts(*events: Event) -> list[Event]:
-    """Return the events, followed by one that counts the last `Outcome` of each delivery for the availability."""
+    """Return the events, followed by one that counts the last `Outcome` of each delivery for the
+    availability.
+    """
     ways = {Live.ARRIVED: Availability(1), Live.OVERDUE: Availability(0, 1), Live.MISSED: Availability(0, 1)}
     last = {(one.heartbeat, one.route): one for one in events if isinstance(one, Outcome)}
     counts = tuple(

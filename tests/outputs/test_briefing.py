@@ -1,4 +1,7 @@
-"""The words for a person on call. The texts are in tests/golden/briefings.txt; the other tests check what holds for any wording."""
+"""The words for a person on call.
+
+The texts are in tests/golden/briefings.txt; the other tests check what holds for any wording.
+"""
 
 import re
 

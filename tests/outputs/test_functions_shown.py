@@ -1,4 +1,6 @@
-"""While a function fails or is not measured, no output looks healthy, and the figures of text stay as they are."""
+"""While a function fails or is not measured, no output looks healthy, and the figures of text stay as they
+are.
+"""
 
 import io
 import json

@@ -1,4 +1,5 @@
-"""Text from outside (error messages, names of nodes and builds) appears as text in every output and controls none of them.
+"""Text from outside (error messages, names of nodes and builds) appears as text in every output and controls
+none of them.
 
 Each test puts hostile text into every text field of every event and sends the events through one output.
 """
@@ -84,7 +85,7 @@ def assert_plain(output: str) -> None:
     assert output.replace("\n", "").isprintable()
 
 
-# --- the terminal --------------------------------------------------------------------------------------------------
+# --- the terminal -------------------------------------------------------------------------------------------
 
 
 @thorough
@@ -183,7 +184,7 @@ def test_the_summary_of_a_spot_check_shows_text_as_text(text):
         }
 
 
-# --- other programs ------------------------------------------------------------------------------------------------
+# --- other programs -----------------------------------------------------------------------------------------
 
 
 @thorough
@@ -226,7 +227,7 @@ def test_prometheus_reads_every_label_as_it_is(text):
             assert "fleet" in labels
 
 
-# --- the journal and what is made from it --------------------------------------------------------------------------
+# --- the journal and what is made from it -------------------------------------------------------------------
 
 
 def report_of(place, events: list[Event]) -> Report:
@@ -236,7 +237,9 @@ def report_of(place, events: list[Event]) -> Report:
 
 @pytest.fixture(scope="module", params=HOSTILE)
 def hostile(request, tmp_path_factory) -> tuple[Path, Report]:
-    """Return the folder of a journal that has a hostile text in every event, and the report of its incident."""
+    """Return the folder of a journal that has a hostile text in every event, and the report of its
+    incident.
+    """
     place = tmp_path_factory.mktemp("hostile")
     return place, report_of(place, hostile_events(request.param))
 

@@ -41,7 +41,10 @@ def toml(value: object) -> str:
 
 @st.composite
 def shards(draw: st.DrawFn, name: str, regions: list[str], own: list[str]) -> tuple[list[str], Shard]:
-    """Draw a shard and its lines. The node names begin with the name of the shard, because they must be unique."""
+    """Draw a shard and its lines.
+
+    The node names begin with the name of the shard, because they must be unique.
+    """
     region = draw(st.sampled_from(own))
     channel = draw(st.sampled_from(["canary:heartbeats", "messaging:c1"]))
     lines = [f"[shards.{name}]", f'region = "{region}"', 'api_key = "key"', 'secret_env = "THE_SECRET"']

@@ -115,7 +115,9 @@ class Judge:
         return said_so or bool(self.receipts(self.names)) or any(look.found for look in self.looks(*Oracle))
 
     def stored(self) -> bool | None:
-        """Return the answer of the store; None if the only proof of an acceptance came after the store's last answer."""
+        """Return the answer of the store; None if the only proof of an acceptance came after the store's last
+        answer.
+        """
         said = self.oracle_says(Oracle.STORED)
         answer = self.answer()
         if said is not False or (answer is not None and isinstance(answer.fact, Acked)):
@@ -143,9 +145,10 @@ class Judge:
     def excuse(self) -> Verdict | None:
         """Return the first reason why silence on this route proves nothing; None: silence counts.
 
-        Only reasons before the arrival and the deadline matter. A missing session takes precedence over a missing answer, and a
-        stall of the agent over both, unless the shard had refused the heartbeat before. A bug of the agent counts like what
-        it looks like, an ended session or a missing answer, but its verdict is that of a stall."""
+        Only reasons before the arrival and the deadline matter. A missing session takes precedence over a
+        missing answer, and a stall of the agent over both, unless the shard had refused the heartbeat before.
+        A bug of the agent counts like what it looks like, an ended session or a missing answer, but its
+        verdict is that of a stall."""
         first = self.excuse_at_opening()
         if self.resumed or first is Verdict.VOID:
             return Verdict.VOID

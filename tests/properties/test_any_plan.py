@@ -1,4 +1,6 @@
-"""The plan of any valid configuration covers every pair of nodes and keeps every limit, or is refused with the calculation."""
+"""The plan of any valid configuration covers every pair of nodes and keeps every limit, or is refused with
+the calculation.
+"""
 
 from collections import Counter
 from itertools import pairwise
@@ -19,7 +21,9 @@ seeds = st.integers(0, 2**32)
 
 
 def load(config: Config, shard: str) -> tuple[float, float]:
-    """Return the live messages/s to each client and the sends/min of each sender, calculated independently of the plan."""
+    """Return the live messages/s to each client and the sends/min of each sender, calculated independently of
+    the plan.
+    """
     senders = len(config.shard(shard).entries)
     return senders / config.heartbeat.period_s, 60 / config.heartbeat.period_s
 

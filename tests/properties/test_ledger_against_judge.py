@@ -1,7 +1,8 @@
-"""Compares the ledger, which takes one fact after another, with a simple judge that reads the whole history at once.
+"""Compares the ledger, which takes one fact after another, with a simple judge that reads the whole history
+at once.
 
-The judge was written from the table of verdicts and shares no code with the ledger. It has no state, no stages and no queue:
-each of its methods answers one question about the finished history.
+The judge was written from the table of verdicts and shares no code with the ledger. It has no state, no
+stages and no queue: each of its methods answers one question about the finished history.
 """
 
 from collections.abc import Callable, Iterator
@@ -71,7 +72,7 @@ SESSION_DOWN_S = 3.0
 ROUTES = [Route(sender, receiver) for sender in SENDERS for receiver in NAMES]
 
 
-# --- the judge of trials -------------------------------------------------------------------------------------------
+# --- the judge of trials ------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True)
@@ -89,7 +90,10 @@ class World:
     history: list[Seen]
 
     def by(self, at: float) -> Moment:
-        """Return the moment at which the ledger is advanced to this time. All facts up to then have been observed."""
+        """Return the moment at which the ledger is advanced to this time.
+
+        All facts up to then have been observed.
+        """
         return Moment(sum(seen.at <= at for seen in self.history), at)
 
     def told_of(self, canary: CanaryName, told: int) -> list[Attached | Detached]:
@@ -128,7 +132,9 @@ class World:
         ]
 
     def session_in(self, canary: CanaryName, ends_at: float) -> list[Trial]:
-        """Return the trial of a canary's session in the second that ends at `ends_at`; empty if there is none."""
+        """Return the trial of a canary's session in the second that ends at `ends_at`; empty if there is
+        none.
+        """
         before, now = self.by(ends_at - 1).told if ends_at > 1 else 0, self.by(ends_at).told
         ended = self.ended(canary, before, now)
         stalled_at = max((stall.at for stall in self.stalls(now)), default=-1000.0)
@@ -153,7 +159,9 @@ class World:
         return [self.session_trial(canary, ends_at, Kind.DETACHED, told[-1] if told else None)]
 
     def absent_before_s(self, canary: CanaryName, told: int) -> float:
-        """Return for how long the canary was seen without a session before faults of the agent, since it last had one."""
+        """Return for how long the canary was seen without a session before faults of the agent, since it last
+        had one.
+        """
         total_s = 0.0
         for number, seen in enumerate(self.history[:told]):
             fact, earlier = seen.fact, self.told_of(canary, number)
@@ -169,7 +177,9 @@ class World:
         return total_s
 
     def absent_since(self, canary: CanaryName, told: int) -> float:
-        """Return when the last session ended, or when the bug was over that kept the canary from having one."""
+        """Return when the last session ended, or when the bug was over that kept the canary from having
+        one.
+        """
         facts = self.told_of(canary, told)
         return max(
             (
@@ -203,7 +213,10 @@ class World:
 
 @dataclass(frozen=True)
 class TrialJudge(Judge):
-    """Derives all trials of one heartbeat from the history. `closed` is when the ledger first wrote the record of the heartbeat."""
+    """Derives all trials of one heartbeat from the history.
+
+    `closed` is when the ledger first wrote the record of the heartbeat.
+    """
 
     closed: Moment
 
@@ -253,7 +266,9 @@ class TrialJudge(Judge):
         return fact if isinstance(fact, Acked) else None
 
     def landing(self) -> Moment:
-        """Return the moment from which on an arrival is reported at once: that of the answer, or the deadline."""
+        """Return the moment from which on an arrival is reported at once: that of the answer, or the
+        deadline.
+        """
         answer = self.answered()
         if answer is not None and answer.at <= self.deadline_at:
             return answer
@@ -274,7 +289,9 @@ class TrialJudge(Judge):
         ]
 
     def labels(self, receiver: CanaryName, moment: Moment) -> Labels:
-        """Return the labels of a route: with the receiver's session at the first arrival, or else at the send."""
+        """Return the labels of a route: with the receiver's session at the first arrival, or else at the
+        send.
+        """
         heard = [one.told for one, _ in self.received(receiver) if one.told <= moment.told]
         there = heard and self.world.session(receiver, heard[0]) is not None
         return self.labels_at(receiver, moment, heard[0] if there else self.opening)
@@ -351,7 +368,9 @@ class TrialJudge(Judge):
         return moment if moment.told > landing.told else landing
 
     def is_overtaken(self, route: Route, moment: Moment) -> bool:
-        """Return whether a heartbeat of the same route and channel arrived earlier that was sent after this one was accepted."""
+        """Return whether a heartbeat of the same route and channel arrived earlier that was sent after this
+        one was accepted.
+        """
         acked = self.acked_by(moment)
         if acked is None:
             return False
@@ -437,7 +456,7 @@ class TrialJudge(Judge):
         return trials
 
 
-# --- any history ---------------------------------------------------------------------------------------------------
+# --- any history --------------------------------------------------------------------------------------------
 
 NEVER_LATE = repeat(0.0)
 HORIZON = 150
@@ -450,8 +469,8 @@ soon = st.integers(0, 4).map(lambda quarter: quarter / 4)
 ever = st.integers(0, 80).map(lambda quarter: quarter / 4)
 
 
-# The strategies for the facts about a heartbeat are built once, because building one takes longer than drawing from it.
-# They give functions, which take the id of the heartbeat and the time of its send.
+# The strategies for the facts about a heartbeat are built once, because building one takes longer than
+# drawing from it. They give functions, which take the id of the heartbeat and the time of its send.
 FactAfter = Callable[[HeartbeatId, float], Seen]
 
 ANSWERS: list[Callable[[HeartbeatId, float], Fact]] = [
@@ -495,7 +514,8 @@ receipts = st.one_of(
 
 askers, nodes = st.sampled_from([*NAMES, *NAMES, CanaryName("")]), st.sampled_from(["n1", "n2"])
 any_look = st.builds(look_after, st.sampled_from(Oracle), st.booleans(), ever, soon, nodes, askers)
-# Several answers of no from one oracle, early and late, which is the case that the trials of look-ups are for.
+# Several answers of no from one oracle, early and late, which is the case that the trials of look-ups are
+# for.
 never_stored = st.builds(look_after, st.just(Oracle.STORED), st.just(False), ever, soon, nodes, askers)
 looks = st.one_of(st.lists(any_look, max_size=5), st.lists(never_stored, min_size=2, max_size=5))
 
@@ -534,7 +554,10 @@ stalls = st.builds(lambda at: Seen(at, Stalled(at, 2.0, "slept")), clock)
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[Seen]:
-    """Draw a history, in the order in which the ledger observes it. No fact about a heartbeat comes before its send."""
+    """Draw a history, in the order in which the ledger observes it.
+
+    No fact about a heartbeat comes before its send.
+    """
     beats = draw(st.lists(heartbeats(), min_size=1, max_size=4, unique_by=lambda one: name_of(one[0])))
     world = draw(st.lists(sessions, max_size=6)) + draw(st.lists(stalls, max_size=2))
     world += draw(st.lists(lives, max_size=12))
@@ -570,7 +593,9 @@ def play(history: list[Seen], late: Iterator[float] = NEVER_LATE) -> list[Findin
 def played(history: list[Seen], late: Iterator[float] = NEVER_LATE) -> list[tuple[Moment, Finding]]:
     """Play a history and return all findings, each with its moment.
 
-    The ledger is advanced at every deadline, or later by the next number of `late`. Facts of the same time come first."""
+    The ledger is advanced at every deadline, or later by the next number of `late`. Facts of the same time
+    come first.
+    """
     ledger, findings, lag = (
         Ledger(CANARIES, ROUTES, TIMES, SESSION_DOWN_S),
         list[tuple[Moment, Finding]](),

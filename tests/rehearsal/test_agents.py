@@ -1,4 +1,6 @@
-"""Tests the score of several agents from their journals. tests/e2e plays a whole incident with one agent for each region."""
+"""Tests the score of several agents from their journals. tests/e2e plays a whole incident with one agent for
+each region.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -44,7 +46,10 @@ expect = { pages = 1, kind = "undelivered" }
 """
 
 Judge = Callable[[Heartbeat, Canary, bool], Verdict | None]
-"""The verdict of an agent on a heartbeat for a receiver, and whether the cluster delivered it. None: no verdict."""
+"""The verdict of an agent on a heartbeat for a receiver, and whether the cluster delivered it.
+
+None: no verdict.
+"""
 
 
 def right(heartbeat: Heartbeat, receiver: Canary, is_handed: bool) -> Verdict | None:
@@ -135,7 +140,10 @@ def test_a_wrong_verdict_of_one_agent_is_a_failure_with_its_name(plan, tmp_path)
     score = score_of(plan, tmp_path, judge)
     assert not score.ok
     assert (score.missed, score.invented) == (2, 1)
-    text = "compared with the cluster's log: 2 withheld deliveries missed, 1 failures reported that did not happen"
+    text = (
+        "compared with the cluster's log: 2 withheld deliveries missed, "
+        "1 failures reported that did not happen"
+    )
     assert score.failures == [text, f"agent of singapore, {text}"]
 
 

@@ -1,4 +1,6 @@
-"""Tests that the shipped catalogue is complete, and that errors in a catalogue are reported with their reason."""
+"""Tests that the shipped catalogue is complete, and that errors in a catalogue are reported with their
+reason.
+"""
 
 import re
 from pathlib import Path

@@ -74,7 +74,8 @@ lasts = "15s"
 class Play:
     """A play that begins at 0 and ends at 50.
 
-    The fault is ordered at 10, the node runs the faulty build from 12, withholds its first delivery at 14, and is healed at 30.
+    The fault is ordered at 10, the node runs the faulty build from 12, withholds its first delivery at 14,
+    and is healed at 30.
     """
 
     fault: str = "bad"
@@ -131,7 +132,10 @@ class Play:
         return score_play(heard, self.truth() if self.effects else GroundTruth((), ()))
 
     def truth(self) -> GroundTruth:
-        """Return the cluster's log, which also has a fault of an earlier play. The score must ignore that one."""
+        """Return the cluster's log, which also has a fault of an earlier play.
+
+        The score must ignore that one.
+        """
         nodes = tuple(ClusterNodeEvent(wall, "east-2", "bad", "ready") for wall in (-50.0, 12.0))
         deliveries = tuple(
             OwedDelivery(HeartbeatId("h"), CanaryName("c"), node, "bad", wall, DeliveryOutcome.WITHHELD)

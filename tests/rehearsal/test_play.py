@@ -1,4 +1,6 @@
-"""Tests that the steps of a scenario become valid commands to the cluster. tests/e2e plays whole scenarios."""
+"""Tests that the steps of a scenario become valid commands to the cluster. tests/e2e plays whole
+scenarios.
+"""
 
 import click
 import pytest

@@ -97,8 +97,8 @@ class Rehearsal:
     ) -> None:
         """Add a heartbeat to the receivers NEAR and FAR.
 
-        `far` is what the cluster did with the delivery to FAR. `said` is the verdict of the fleet on it, `near` the one on the delivery to
-        NEAR.
+        `far` is what the cluster did with the delivery to FAR. `said` is the verdict of the fleet on it,
+        `near` the one on the delivery to NEAR.
         """
         name = HeartbeatId(f"e.near.{due_at:g}")
         for receiver, deed in ((NEAR, DeliveryOutcome.HANDED), (FAR, far)):
@@ -194,7 +194,7 @@ def test_reach_counts_only_heartbeats_with_a_verdict_for_every_receiver():
     assert rehearsal.score().regions["east"].reach_full_exposure == 0.5
 
 
-# --- a fleet that is wrong -----------------------------------------------------------------------------------------
+# --- a fleet that is wrong ----------------------------------------------------------------------------------
 
 
 def failures(rehearsal: Rehearsal) -> list[str]:
@@ -210,7 +210,10 @@ def test_a_withheld_delivery_without_the_verdict_of_a_loss_is_missed(said: Verdi
     rehearsal = ninth_of_december()
     rehearsal.beat(12.5, DeliveryOutcome.WITHHELD, said)
     assert failures(rehearsal) == [
-        "compared with the cluster's log: 1 withheld deliveries missed, 0 failures reported that did not happen"
+        (
+            "compared with the cluster's log: 1 withheld deliveries missed, "
+            "0 failures reported that did not happen"
+        )
     ]
 
 
@@ -219,7 +222,10 @@ def test_a_failure_that_is_not_in_the_clusters_log_is_invented(said: Verdict):
     rehearsal = ninth_of_december()
     rehearsal.beat(35.5, DeliveryOutcome.HANDED, said)
     assert failures(rehearsal) == [
-        "compared with the cluster's log: 0 withheld deliveries missed, 1 failures reported that did not happen"
+        (
+            "compared with the cluster's log: 0 withheld deliveries missed, "
+            "1 failures reported that did not happen"
+        )
     ]
 
 
@@ -356,7 +362,10 @@ def test_a_lost_verdict_is_a_failure_unless_the_scenario_expects_losses():
 
 
 def test_exposure_lasts_from_the_first_node_ready_to_the_last_one_drained():
-    """The nodes are ready at 10 and 20 and drained at 30 and 33. The second one was drained for the build at 19."""
+    """The nodes are ready at 10 and 20 and drained at 30 and 33.
+
+    The second one was drained for the build at 19.
+    """
     score = ninth_of_december().score()
     assert (score.exposed, score.exposed_s) == (["east-1", "east-2"], 23.0)
     assert score.promoted_s == [9.0]

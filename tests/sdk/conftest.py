@@ -32,7 +32,10 @@ class Shard:
     state: Path
 
     def roll(self) -> str:
-        """Restart one node after the other with the other one of the two good builds. Return the name of that build."""
+        """Restart one node after the other with the other one of the two good builds.
+
+        Return the name of that build.
+        """
         build = self.next_build()
         done = subprocess.run(self.roll_command(build), capture_output=True, text=True, timeout=ROLL_WITHIN_S)
         assert done.returncode == 0, done.stdout + done.stderr

@@ -1,4 +1,6 @@
-"""The official clients `phoenix` and `pusher-js` work with the servers on which the presets are tested, and send what canary sends."""
+"""The official clients `phoenix` and `pusher-js` work with the servers on which the presets are tested, and
+send what canary sends.
+"""
 
 import json
 import re

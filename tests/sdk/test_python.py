@@ -1,8 +1,8 @@
 """The official Python SDK (PyPI `stream-chat`), unmodified, against the cluster.
 
-That SDK uses only the REST API: it has no websocket. So it does users, tokens, channels, watching, sending, reading and
-replay. The websocket is opened with the library `websockets` and a token that the SDK created. The
-SDK calls node 1, the websocket is on node 2, and stored messages are read through node 3.
+That SDK uses only the REST API: it has no websocket. So it does users, tokens, channels, watching, sending,
+reading and replay. The websocket is opened with the library `websockets` and a token that the SDK created.
+The SDK calls node 1, the websocket is on node 2, and stored messages are read through node 3.
 """
 
 import json
@@ -93,7 +93,10 @@ def bobs_socket(shard, room: Room) -> Iterator[tuple[ClientConnection, dict]]:
 
 
 def wait_message(socket: ClientConnection, message_id: str) -> dict:
-    """Return the event `message.new` of this message. Raises TimeoutError if no event arrives for LIVE_WITHIN_S."""
+    """Return the event `message.new` of this message.
+
+    Raises TimeoutError if no event arrives for LIVE_WITHIN_S.
+    """
     while True:
         event = json.loads(socket.recv(LIVE_WITHIN_S))
         if event["type"] == "message.new" and event["message"]["id"] == message_id:

@@ -1,15 +1,16 @@
-"""Compares the verdicts of the fleet in a rehearsal with what clients of the official JavaScript SDK received.
+"""Compares the verdicts of the fleet in a rehearsal with what clients of the official JavaScript SDK
+received.
 
-While the fleet plays the incident of 9 December 2020, `witness.mjs` keeps an SDK client on every node, in the same
-channels. Afterwards the results of both sides are compared for every heartbeat and every node:
+While the fleet plays the incident of 9 December 2020, `witness.mjs` keeps an SDK client on every node, in the
+same channels. Afterwards the results of both sides are compared for every heartbeat and every node:
 
     HEARD      it arrived live, before the deadline
     SILENT     it did not arrive, although there was a session the whole time
-    None       there was no session for a part of the time, so a missing heartbeat proves nothing. Also if it arrived so
-               close to the deadline that the two sides may date it differently
+    None       there was no session for a part of the time, so a missing heartbeat proves nothing. Also if it
+               arrived so close to the deadline that the two sides may date it differently
 
-Two results that differ are a disagreement, and there must be none. The fleet has a canary of each region on every node.
-Each of them is compared with the SDK client on the same node.
+Two results that differ are a disagreement, and there must be none. The fleet has a canary of each region on
+every node. Each of them is compared with the SDK client on the same node.
 """
 
 import json
@@ -56,7 +57,10 @@ FLEET_SAYS = {
 
 @dataclass(frozen=True, slots=True)
 class Owed:
-    """A heartbeat and a canary that should have received it, with the verdict of the fleet. Times are Unix time."""
+    """A heartbeat and a canary that should have received it, with the verdict of the fleet.
+
+    Times are Unix time.
+    """
 
     heartbeat: str
     receiver: str
@@ -133,9 +137,10 @@ class Comparison:
 
     def __str__(self) -> str:
         return (
-            f"{self.heartbeats} heartbeats, {self.compared + self.not_comparable} deliveries: {self.compared} compared, "
-            f"{self.agreed.total()} agreed ({self.agreed[Testimony.HEARD]} heard, {self.agreed[Testimony.SILENT]} not), "
-            f"{len(self.disagreed)} disagreed, {self.not_comparable} not comparable"
+            f"{self.heartbeats} heartbeats, {self.compared + self.not_comparable} deliveries: "
+            f"{self.compared} compared, {self.agreed.total()} agreed ({self.agreed[Testimony.HEARD]} heard, "
+            f"{self.agreed[Testimony.SILENT]} not), {len(self.disagreed)} disagreed, "
+            f"{self.not_comparable} not comparable"
         )
 
 
@@ -154,7 +159,7 @@ def compare(fleet: Iterable[Owed], witness: Witness) -> Comparison:
     return Comparison(len(heartbeats), agreed, tuple(disagreed), not_comparable)
 
 
-# --- the rehearsal -------------------------------------------------------------------------------------------------
+# --- the rehearsal ------------------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -183,7 +188,9 @@ def witness_running(secret: str, place: Path) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def testimonies(javascript_sdk: None, tmp_path_factory: pytest.TempPathFactory) -> tuple[list[Owed], Witness]:
-    """Return the results of the fleet and of the SDK, for every heartbeat that was due while the SDK's clients ran."""
+    """Return the results of the fleet and of the SDK, for every heartbeat that was due while the SDK's
+    clients ran.
+    """
     place = tmp_path_factory.mktemp("witnessed")
     score, kept = place / "score.json", place / "kept"
     words = ["--net", LAYOUT.net, "--json", score, "--keep", kept]

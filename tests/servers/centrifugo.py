@@ -1,4 +1,7 @@
-"""A real Centrifugo cluster of two nodes. History, recovery and presence are in Redis, so both nodes share them."""
+"""A real Centrifugo cluster of two nodes.
+
+History, recovery and presence are in Redis, so both nodes share them.
+"""
 
 import json
 from collections.abc import Iterator

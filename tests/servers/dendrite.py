@@ -1,4 +1,7 @@
-"""A real Dendrite: one process with PostgreSQL. It is the second homeserver on which the Matrix driver is tested."""
+"""A real Dendrite: one process with PostgreSQL.
+
+It is the second homeserver on which the Matrix driver is tested.
+"""
 
 import base64
 import secrets
@@ -17,7 +20,10 @@ HOST, POSTGRES = "127.0.37.1", "127.0.37.9"
 
 @contextmanager
 def dendrite_running(place: Path) -> Iterator[Installed]:
-    """Start a Dendrite with the rate limits of a new installation, and stop it after the block. It contacts no other server."""
+    """Start a Dendrite with the rate limits of a new installation, and stop it after the block.
+
+    It contacts no other server.
+    """
     assert PROGRAM.exists(), "there is no Dendrite: python tools/servers.py install dendrite"
     place.mkdir(parents=True)
     installed = Installed(client_url(HOST), secrets.token_hex(32))

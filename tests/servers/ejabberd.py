@@ -1,8 +1,8 @@
 """A real ejabberd cluster of two nodes with its archive in PostgreSQL, and the faults that tests cause on it.
 
-Each node has its own loopback address. The nodes reach each other through relays (`tests.servers.relay`), so that the
-path between them can fall silent without root permissions. They find each other by an address book from this module.
-Erlang's own epmd is a daemon that would outlive them.
+Each node has its own loopback address. The nodes reach each other through relays (`tests.servers.relay`), so
+that the path between them can fall silent without root permissions. They find each other by an address book
+from this module. Erlang's own epmd is a daemon that would outlive them.
 """
 
 import json
@@ -33,8 +33,9 @@ URLS = {name: f"http://{host}:{HTTP_PORT}/ws" for name, host in NODES.items()}
 """Node -> the address of its websockets."""
 COOKIE = "canary"
 TICK_S = 8
-"""Erlang's `net_ticktime` in seconds: a silent path between nodes is noticed after this time, plus or minus a quarter.
-If only ejabberd's configuration sets it, it takes effect a minute later."""
+"""Erlang's `net_ticktime` in seconds: a silent path between nodes is noticed after this time, plus or minus a
+quarter. If only ejabberd's configuration sets it, it takes effect a minute later.
+"""
 SCHEMA = Path("/usr/share/ejabberd/sql/pg.sql")
 LIBRARIES = "/usr/lib/x86_64-linux-gnu"
 
@@ -64,7 +65,10 @@ class Ejabberd:
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
     relay: subprocess.Popen[str] | None = None
     parted: bool = False
-    """True after the nodes have lost each other. They stay apart although the path between them works again."""
+    """True after the nodes have lost each other.
+
+    They stay apart although the path between them works again.
+    """
 
     def start(self, name: str) -> None:
         """Start a node and wait until it accepts clients."""
@@ -101,13 +105,13 @@ class Ejabberd:
     def call(self, name: str, words: str) -> str:
         return call(NODES[name], words)
 
-    # --- faults ---------------------------------------------------------------------------------------------------
+    # --- faults ---------------------------------------------------------------------------------------------
 
     def disconnect_nodes(self) -> None:
         """Disconnect the nodes for half a second. They connect again, but no longer form one cluster.
 
-        Half a second is needed. If they connect again at once, one node's deletions of the other's data may reach the
-        other: in four of seven trials a node lost its own domain, and delivered nothing to anyone.
+        Half a second is needed. If they connect again at once, one node's deletions of the other's data may
+        reach the other: in four of seven trials a node lost its own domain, and delivered nothing to anyone.
         """
         self.parted = True
         first, second = (f"{name}@{host}" for name, host in NODES.items())
@@ -164,7 +168,7 @@ class Ejabberd:
             self.start(name)
         self.parted = False
 
-    # --- from start to end ----------------------------------------------------------------------------------------
+    # --- from start to end ----------------------------------------------------------------------------------
 
     def open_relay(self) -> None:
         pairs = [f"{relay}={host}" for host, relay in RELAYS.items()]
@@ -220,7 +224,10 @@ def call(host: str, words: str) -> str:
 
 
 def _erl_call() -> str:
-    """Return the path of `erl_call`. Debian installs it outside the PATH, in a folder with a version number."""
+    """Return the path of `erl_call`.
+
+    Debian installs it outside the PATH, in a folder with a version number.
+    """
     places = Path("/usr/lib/erlang/lib").glob("erl_interface-*/bin/erl_call")
     found = shutil.which("erl_call") or next(map(str, places), "")
     assert found, "there is no `erl_call`: python tools/servers.py install ejabberd"

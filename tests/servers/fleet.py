@@ -1,4 +1,6 @@
-"""A real fleet on a real chat server: a `canary run` process, and the events that it wrote since a chosen moment."""
+"""A real fleet on a real chat server: a `canary run` process, and the events that it wrote since a chosen
+moment.
+"""
 
 import json
 import os
@@ -16,7 +18,10 @@ FULL = os.environ.get("CANARY_SERVERS") == "full"
 ROUNDS = range(3 if FULL else 1)
 """How often each fault is repeated."""
 QUICK_CHECKS = ("delivery", "outsiders", "stored", "repeat", "reconnect", "two-sessions")
-"""The driver checks that run by default. Slow ones, and those that need no real server, run only with `full`."""
+"""The driver checks that run by default.
+
+Slow ones, and those that need no real server, run only with `full`.
+"""
 DRIVER_CHECK = [
     "driver-check",
     *([] if FULL else [word for check in QUICK_CHECKS for word in ("--only", check)]),
@@ -60,8 +65,8 @@ class Fleet:
     def wait(self, kind: str, fits: Callable[[Json], Any] = lambda _: True, within_s: float = 30.0) -> Json:
         """Return the first matching event since `begin`.
 
-        After a stall, or after the machine's clock was set, the agent starts to count anew, and so does the time
-        limit.
+        After a stall, or after the machine's clock was set, the agent starts to count anew, and so does the
+        time limit.
         """
         since_wall = time.time()
         while (event := next(iter(self.events(kind, fits)), None)) is None:
@@ -138,7 +143,8 @@ def fleet_on(
 ) -> Iterator[Fleet]:
     """Run a fleet with this regions.toml. `options` are further ones of `canary run`.
 
-    The block starts with its first delivery. After the block the fleet is stopped, and every heartbeat is settled.
+    The block starts with its first delivery. After the block the fleet is stopped, and every heartbeat is
+    settled.
     """
     place.mkdir()
     (place / "regions.toml").write_text(config)
@@ -179,6 +185,6 @@ def tell(fault: str, fleet: Fleet, page: Json, named: Json, resolved: Json) -> N
     )
     print(
         f"\n{fault}: PAGE after {fleet.after_s(page):.1f} s; {incident['kind']}, {rules(incident)} after "
-        f"{fleet.after_s(named):.1f} s; resolved after {resolved['resolved_wall'] - page['wall']:.0f} s more as "
-        f"{resolved['kind']}{also}; {looked}; {dict(fleet.verdicts())}"
+        f"{fleet.after_s(named):.1f} s; resolved after {resolved['resolved_wall'] - page['wall']:.0f} s "
+        f"more as {resolved['kind']}{also}; {looked}; {dict(fleet.verdicts())}"
     )

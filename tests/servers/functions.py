@@ -26,7 +26,10 @@ def _check(place: Path, config: str, environ: Mapping[str, str]) -> Done:
 
 
 def switched_off(place: Path, config: str, environ: Mapping[str, str]) -> dict[str, str]:
-    """Run `canary check`, which must end with a configuration error. Return the error of each function by its name."""
+    """Run `canary check`, which must end with a configuration error.
+
+    Return the error of each function by its name.
+    """
     done = _check(place, config, environ)
     assert done.code == 2, done.stdout
     return dict(re.findall(r"(\w+) is switched off in the chat (.*)", done.stderr))
@@ -46,7 +49,10 @@ def not_working(place: Path, config: str, environ: Mapping[str, str]) -> dict[st
 
 
 def watch_healthy(place: Path, config: str, environ: Mapping[str, str], functions: Iterable[str]) -> None:
-    """Let a fleet probe a healthy server for HEALTHY_S. Each function must work, and nothing may page or make a ticket."""
+    """Let a fleet probe a healthy server for HEALTHY_S.
+
+    Each function must work, and nothing may page or make a ticket.
+    """
     with fleet_on(place / "fleet", config, environ) as fleet:
         time.sleep(HEALTHY_S)
         results = Counter(

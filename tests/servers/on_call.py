@@ -44,7 +44,9 @@ class OnCall:
     notes: list[tuple[float, str]] = field(default_factory=list)
 
     def messages(self, *stages: str) -> list[Json]:
-        """Return the data of the webhooks of these stages, or of all, each with its `stage` and its arrival as `wall`."""
+        """Return the data of the webhooks of these stages, or of all, each with its `stage` and its arrival
+        as `wall`.
+        """
         found = []
         for request in self.receiver.requests:
             stage = stage_of(request.json)

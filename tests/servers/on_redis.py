@@ -1,7 +1,7 @@
 """The nodes of a chat that share a real Redis, and the faults that tests cause on them.
 
-Each node has its own loopback address and its own relay to Redis (`tests.servers.relay`), so that one node can be cut
-off while the others work.
+Each node has its own loopback address and its own relay to Redis (`tests.servers.relay`), so that one node
+can be cut off while the others work.
 """
 
 import os
@@ -24,7 +24,10 @@ class NodesOnRedis(ABC):
     """Runs Redis, the relays and the nodes during a `with` block. `place` is a new folder for their files."""
 
     network: ClassVar[str]
-    """The first three numbers of all addresses. Test files run at the same time, so each needs a network of its own."""
+    """The first three numbers of all addresses.
+
+    Test files run at the same time, so each needs a network of its own.
+    """
     names: ClassVar[Sequence[str]] = ("n1", "n2")
     uses_redis: ClassVar[bool] = True
     """False for a single node that needs none."""
@@ -60,7 +63,7 @@ class NodesOnRedis(ABC):
         """Start a node and wait until it accepts connections. `options` are appended to its command."""
         self.run(name, [*self.command(name), *options], self.host(name), HTTP_PORT, self.environ(name))
 
-    # --- faults ---------------------------------------------------------------------------------------------------
+    # --- faults ---------------------------------------------------------------------------------------------
 
     def cut(self, name: str) -> None:
         """Reset the node's connections to Redis, and refuse new ones."""
@@ -93,7 +96,7 @@ class NodesOnRedis(ABC):
         where = ["--bind", self._redis_host, "--port", str(REDIS_PORT), "--dir", str(self.place)]
         self.run("redis", ["redis-server", *where, "--save", "86400 1"], self._redis_host, REDIS_PORT)
 
-    # --- from start to end ----------------------------------------------------------------------------------------
+    # --- from start to end ----------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
         self.place.mkdir(parents=True)

@@ -1,7 +1,7 @@
 """A PostgreSQL for chat servers under test, on its own loopback address and in a temporary folder.
 
-It writes without fsync, so that it starts in a second. A crash of the machine would lose the data, which no test
-needs.
+It writes without fsync, so that it starts in a second. A crash of the machine would lose the data, which no
+test needs.
 """
 
 import os

@@ -1,8 +1,9 @@
-"""Runs the proving ground's relays between real servers: `python -m tests.servers.relay PORT LISTEN=TARGET ...`.
+"""Runs the proving ground's relays between real servers: `python -m tests.servers.relay PORT LISTEN=TARGET
+...`.
 
-With `delay_s=SECONDS` among the arguments every byte is delayed by that time in each direction. The relay is a
-process of its own: SIGSTOP holds all data on its way without closing a connection, and SIGCONT lets it continue. This
-needs no root permissions. `later_delay_s=SECONDS` replaces the delay at SIGUSR1.
+With `delay_s=SECONDS` among the arguments every byte is delayed by that time in each direction. The relay is
+a process of its own: SIGSTOP holds all data on its way without closing a connection, and SIGCONT lets it
+continue. This needs no root permissions. `later_delay_s=SECONDS` replaces the delay at SIGUSR1.
 """
 
 import asyncio

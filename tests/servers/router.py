@@ -1,6 +1,8 @@
-"""The reverse proxy in front of a homeserver's workers: `python -m tests.servers.router HOST PORT PATTERN=URL ...`.
+"""The reverse proxy in front of a homeserver's workers: `python -m tests.servers.router HOST PORT PATTERN=URL
+...`.
 
-A request goes to the URL of the first pattern that is in its path. If nothing answers there, it gets status 502.
+A request goes to the URL of the first pattern that is in its path. If nothing answers there, it gets status
+502.
 """
 
 import sys

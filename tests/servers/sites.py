@@ -1,4 +1,6 @@
-"""Real chats, each with the configuration that its operator would have: the file of `canary init`, or that of the example."""
+"""Real chats, each with the configuration that its operator would have: the file of `canary init`, or that of
+the example.
+"""
 
 import re
 import secrets

@@ -1,7 +1,7 @@
 """A prosody and an ejabberd with the settings that Debian ships, each on an address of its own.
 
-Only what a first installation must change is changed: domain, certificate, addresses and folders, and the modules that
-`docs/howto/xmpp.md` asks for. The limits and defaults are those of the packages.
+Only what a first installation must change is changed: domain, certificate, addresses and folders, and the
+modules that `docs/howto/xmpp.md` asks for. The limits and defaults are those of the packages.
 """
 
 import json
@@ -65,10 +65,12 @@ def stock_prosody(
     without: str = "",
     more: str = "",
 ) -> Iterator[Stock]:
-    """Run a prosody with Debian's settings, plus the modules `mam`, `websocket` and `cloud_notify`, rooms, uploads and open registration.
+    """Run a prosody with Debian's settings, plus the modules `mam`, `websocket` and `cloud_notify`, rooms,
+    uploads and open registration.
 
-    With `archive=False` the archive is loaded and archives nothing. `exempt` are accounts without a rate limit. With
-    `registers=False` an account needs an invitation, as by default. `without` is a module to leave out. `more` overrides settings.
+    With `archive=False` the archive is loaded and archives nothing. `exempt` are accounts without a rate
+    limit. With `registers=False` an account needs an invitation, as by default. `without` is a module to
+    leave out. `more` overrides settings.
     """
     host = _unused_host()
     server = Stock("0.12.3", "prosody.test", host, f"https://{host}:5281/xmpp-websocket", place)
@@ -126,10 +128,12 @@ def stock_ejabberd(
     limits_accounts: bool = False,
     without: str = "",
 ) -> Iterator[Stock]:
-    """Run an ejabberd with Debian's settings, plus the modules `mod_mam`, `mod_register` and `mod_http_upload`.
+    """Run an ejabberd with Debian's settings, plus the modules `mod_mam`, `mod_register` and
+    `mod_http_upload`.
 
-    With `archive=False` the archive has its own default, which is to archive nothing. `exempt` are accounts without a rate limit.
-    `database` is the address of a PostgreSQL for the archive. Without it, ejabberd keeps the archive in a file, which is full after minutes.
+    With `archive=False` the archive has its own default, which is to archive nothing. `exempt` are accounts
+    without a rate limit. `database` is the address of a PostgreSQL for the archive. Without it, ejabberd
+    keeps the archive in a file, which is full after minutes.
     With `limits_accounts=True` an address may create one account in ten minutes, as by default.
     `without` is the start of the names of modules to leave out.
     """
@@ -151,7 +155,8 @@ def stock_ejabberd(
     if database:
         changes["  ## mod_mam:"] += "\n    db_type: sql"
         changes["\nmodules:\n"] = (
-            f"\nsql_type: pgsql\nsql_server: {database}\nsql_database: ejabberd\nsql_username: {USER}\nsql_password: ''\n\nmodules:\n"
+            f"\nsql_type: pgsql\nsql_server: {database}\nsql_database: ejabberd\nsql_username: {USER}\n"
+            "sql_password: ''\n\nmodules:\n"
         )
     if exempt:
         changes["\nacl:\n"] = (
@@ -204,7 +209,8 @@ def beat(canary: Canary) -> Heartbeat:
 
 
 def _unused_host() -> str:
-    # The server of a fixture, or of another worker, may still run. At the same address it would answer in place of the new one.
+    # The server of a fixture, or of another worker, may still run. At the same address it would answer in
+    # place of the new one.
     return f"127.22.{os.getpid() % 256}.{next(_started)}"
 
 

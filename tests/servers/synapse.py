@@ -1,8 +1,9 @@
-"""Real Synapse servers and the faults that tests cause on them: one as it is installed, one of four processes, some that federate.
+"""Real Synapse servers and the faults that tests cause on them: one as it is installed, one of four
+processes, some that federate.
 
-Every process has its own loopback address. Clients connect to the gateways. Each gateway reaches Redis through its
-own relay (`tests.servers.relay`), so that one can be cut off while the other works. The homeservers reach each other
-through relays with a delay.
+Every process has its own loopback address. Clients connect to the gateways. Each gateway reaches Redis
+through its own relay (`tests.servers.relay`), so that one can be cut off while the other works. The
+homeservers reach each other through relays with a delay.
 """
 
 import hmac
@@ -64,7 +65,10 @@ FEDERATION = {
     "destination_retry_multiplier": 2,
     "destination_max_retry_interval": "5s",
 }
-"""Makes a homeserver federate again within seconds after a partition. With the defaults that may take minutes."""
+"""Makes a homeserver federate again within seconds after a partition.
+
+With the defaults that may take minutes.
+"""
 
 
 @dataclass(slots=True)
@@ -111,7 +115,9 @@ class Processes:
 
 @dataclass(slots=True)
 class Homeserver:
-    """Synapse as large installations run it: a main process, one that writes events, and two gateways for clients."""
+    """Synapse as large installations run it: a main process, one that writes events, and two gateways for
+    clients.
+    """
 
     place: Path
     processes: Processes
@@ -147,7 +153,7 @@ class Homeserver:
         for name in GATEWAYS:
             self._wait_ready(name)
 
-    # --- faults, each for the length of a block ---------------------------------------------------------------------
+    # --- faults, each for the length of a block -------------------------------------------------------------
 
     @contextmanager
     def cut(self, gateway: str) -> Iterator[None]:
@@ -180,7 +186,7 @@ class Homeserver:
             for name in set(names) - {PERSISTER}:
                 self._wait_ready(name)
 
-    # --- processes and their configuration ----------------------------------------------------------------------------
+    # --- processes and their configuration ------------------------------------------------------------------
 
     def _wait_ready(self, name: str) -> None:
         self.processes.wait_answering(name, f"{client_url(WORKERS[name])}/health")
@@ -273,7 +279,9 @@ class Federation:
 
     @contextmanager
     def parted(self) -> Iterator[None]:
-        """Stop all data between the homeservers for the length of the block, without closing the connections."""
+        """Stop all data between the homeservers for the length of the block, without closing the
+        connections.
+        """
         self._signal(signal.SIGSTOP)
         try:
             yield
@@ -282,7 +290,10 @@ class Federation:
 
     @contextmanager
     def unreachable(self, name: str) -> Iterator[None]:
-        """Refuse the connections of other homeservers to this one for the length of the block. Its own to them work."""
+        """Refuse the connections of other homeservers to this one for the length of the block.
+
+        Its own to them work.
+        """
         self.processes.kill(f"to-{name}")
         try:
             yield
@@ -352,8 +363,8 @@ class Installed:
 def installed_running(place: Path, host: str = INSTALLED, **settings: Any) -> Iterator[Installed]:
     """Start a Synapse with the configuration that it generates itself, and stop it after the block.
 
-    Only its address and its log differ, it asks no other server for keys, and passwords take little processor time.
-    `settings` replace further ones.
+    Only its address and its log differ, it asks no other server for keys, and passwords take little processor
+    time. `settings` replace further ones.
     """
     with ExitStack() as stack:
         processes = processes_in(stack, place)

@@ -1,4 +1,6 @@
-"""A real Synapse with a worker for each of some functions, and the faults that break one function and leave text messages working."""
+"""A real Synapse with a worker for each of some functions, and the faults that break one function and leave
+text messages working.
+"""
 
 import secrets
 import sys
@@ -35,7 +37,10 @@ ROUTES = {RECEIPTS: "/receipt/", TYPING: "/typing/", MAIN: "/"}
 
 
 def agent_settings(place: Path, listen: str) -> dict[str, Any]:
-    """Return the settings that let Synapse reach an agent at this address. The files `hs_token` and `as_token` in `place` are for the agent."""
+    """Return the settings that let Synapse reach an agent at this address.
+
+    The files `hs_token` and `as_token` in `place` are for the agent.
+    """
     registration = {
         "id": "canary",
         "url": f"http://{listen}",
@@ -174,7 +179,10 @@ class Specialised:
 
 @contextmanager
 def specialised_running(place: Path, workers: Sequence[str], listen: str) -> Iterator[Specialised]:
-    """Start the processes with their PostgreSQL and Redis, and stop them after the block. `listen` is the agent's listener."""
+    """Start the processes with their PostgreSQL and Redis, and stop them after the block.
+
+    `listen` is the agent's listener.
+    """
     with ExitStack() as stack:
         processes = processes_in(stack, place)
         stack.enter_context(postgres_running(POSTGRES)).make_database("synapse")

@@ -56,7 +56,10 @@ class XmppClient:
         self.authority.configure_trust(self._tls)
 
     async def write(self, server, name, period_s=5.0, password=PASSWORD):
-        """Log in or register, and return a message that was sent. Raises Unauthorized if the rate limit forbids the period."""
+        """Log in or register, and return a message that was sent.
+
+        Raises Unauthorized if the rate limit forbids the period.
+        """
         user = Canary(name, "here", "stock", server.websocket, True)
         shard = replace(shard_of(server), secret=Secret(password))
         async with open_driver(shard, "drill", period_s, Sockets(self._tls)) as driver:

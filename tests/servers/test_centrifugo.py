@@ -1,7 +1,7 @@
 """A fleet on a real Centrifugo cluster of two nodes that share a Redis.
 
-One fleet watches while the tests cause one fault after the other. `CANARY_SERVERS=full` first watches a healthy
-server for ten minutes, then causes every fault three times and prints the figures.
+One fleet watches while the tests cause one fault after the other. `CANARY_SERVERS=full` first watches a
+healthy server for ten minutes, then causes every fault three times and prints the figures.
 """
 
 import runpy
@@ -54,7 +54,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory, cluster: Centrifugo) -> Iter
         yield fleet
 
 
-# --- the driver alone ----------------------------------------------------------------------------------------------
+# --- the driver alone ---------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -155,7 +155,7 @@ async def test_a_session_ends_25_s_after_its_token_expired(shard: Shard, canary:
     assert trio.current_time() - began_at > 25
 
 
-# --- functions -----------------------------------------------------------------------------------------------------
+# --- functions ----------------------------------------------------------------------------------------------
 
 
 def probing(cluster: Centrifugo, namespace: str = "probes", key: str = API_KEY) -> tuple[str, dict[str, str]]:
@@ -202,7 +202,7 @@ def test_the_functions_of_a_healthy_server_cause_no_incident(cluster: Centrifugo
         watch_healthy(tmp_path, *probing(cluster), CAPABILITIES.functions)
 
 
-# --- a fleet -------------------------------------------------------------------------------------------------------
+# --- a fleet ------------------------------------------------------------------------------------------------
 
 
 def test_a_healthy_server_causes_no_page(fleet: Fleet):
@@ -217,7 +217,9 @@ def test_a_healthy_server_causes_no_page(fleet: Fleet):
 def test_a_node_without_redis_is_reported_as_neither_delivering_nor_accepting(
     cluster: Centrifugo, fleet: Fleet, turn: int
 ):
-    """The node's websockets stay open and its health check succeeds, so only its clients can notice the fault."""
+    """The node's websockets stay open and its health check succeeds, so only its clients can notice the
+    fault.
+    """
     fleet.begin()
     cluster.cut("n2")
     page = fleet.wait_page(30)

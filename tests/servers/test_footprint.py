@@ -1,4 +1,6 @@
-"""What the file of `canary init` leaves on real servers, and the clean-ups of the manual beside a person's old data."""
+"""What the file of `canary init` leaves on real servers, and the clean-ups of the manual beside a person's
+old data.
+"""
 
 import os
 import re
@@ -97,7 +99,10 @@ def test_on_ejabberd_the_clean_up_of_the_how_to_deletes_only_the_old_data_of_can
             ("here-at-home", "here-at-work", "chat"),
             (f"heartbeats@{ejabberd.ROOMS}", "alice", "groupchat"),
         ):
-            values = f"'{owner}', {time.time_ns() // 1000}, '{peer}@{domain}', '{peer}@{domain}', '<message/>', '{kind}'"
+            values = (
+                f"'{owner}', {time.time_ns() // 1000}, '{peer}@{domain}', '{peer}@{domain}', '<message/>', "
+                f"'{kind}'"
+            )
             rows(f"INSERT INTO archive (username, timestamp, peer, bare_peer, xml, kind) VALUES ({values})")
         hers = uploads / sha1(f"alice@{domain}".encode()).hexdigest() / "slot" / "photo"
         hers.parent.mkdir(parents=True)

@@ -1,7 +1,7 @@
 """A fleet on a real Synapse homeserver of four processes, as large installations run it.
 
-One fleet watches while the tests cause one fault after the other. `CANARY_SERVERS=full` does everything three times,
-with ten healthy minutes in between.
+One fleet watches while the tests cause one fault after the other. `CANARY_SERVERS=full` does everything three
+times, with ten healthy minutes in between.
 """
 
 import re
@@ -35,7 +35,10 @@ INCONCLUSIVE, TRIES = 3, 3
 COMMAND_S = 120.0
 """Time limit of a command of the how-to. On an idle machine each needs a tenth of it."""
 PAGE_WITHIN_S, SCOPE_WITHIN_S = (8.0, 10.0) if FULL else (HANG_S, HANG_S)
-"""The second counts from the PAGE. They are bars only in a full run, because the gate may have a busy machine."""
+"""The second counts from the PAGE.
+
+They are bars only in a full run, because the gate may have a busy machine.
+"""
 HEALED_WITHIN_S = 90.0
 
 
@@ -60,7 +63,9 @@ def turn(request: pytest.FixtureRequest) -> int:
 def fleet(
     tmp_path_factory: pytest.TempPathFactory, homeserver: Homeserver, config: str, turn: int
 ) -> Iterator[Fleet]:
-    """Each round has a new fleet, because a failure that returns keeps the incident open for twice as long."""
+    """Each round has a new fleet, because a failure that returns keeps the incident open for twice as
+    long.
+    """
     place = tmp_path_factory.mktemp("matrix") / "fleet"
     with fleet_on(place, config, {"CHAT_SECRET": homeserver.secret}) as fleet:
         yield fleet
@@ -142,7 +147,8 @@ async def test_a_gateway_without_redis_delivers_nothing_new_until_it_is_reconnec
         await trio.to_thread.run_sync(fleet.begin)
         with homeserver.cut("gw2"):
             page = await trio.to_thread.run_sync(fleet.wait_page, 30)
-            # Senders on gw2 wait for an answer, so at first the route between the gateways may be an equally good explanation.
+            # Senders on gw2 wait for an answer, so at first the route between the gateways may be an equally
+            # good explanation.
             named = await trio.to_thread.run_sync(fleet.wait, "incident", is_about_gw2, SCOPE_WITHIN_S)
             await witness.say_more_than_fits_into_an_answer()
             assert witness.heard == []
@@ -245,7 +251,7 @@ async def test_synapse_refuses_floats_and_repeats_its_answer_to_an_identical_syn
             assert (await sync(since=since))[0] == [1]
 
 
-# --- another client in the same rooms -------------------------------------------------------------------------------
+# --- another client in the same rooms -----------------------------------------------------------------------
 
 
 @dataclass

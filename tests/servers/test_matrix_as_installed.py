@@ -1,4 +1,6 @@
-"""A fleet on a real Synapse with the rate limits of a new installation, and on one whose access tokens expire."""
+"""A fleet on a real Synapse with the rate limits of a new installation, and on one whose access tokens
+expire.
+"""
 
 import re
 import time

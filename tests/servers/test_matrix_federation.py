@@ -1,4 +1,6 @@
-"""Fleets on real homeservers that federate, 80 ms apart, while they cannot reach each other in one direction or in both."""
+"""Fleets on real homeservers that federate, 80 ms apart, while they cannot reach each other in one direction
+or in both.
+"""
 
 import re
 import secrets

@@ -1,7 +1,7 @@
 """The probes of all functions on a real Synapse, healthy and with faults that leave text messages working.
 
-By default two workers fail at once. `CANARY_SERVERS=full` causes eight faults, and runs a Synapse as installed for
-30 minutes.
+By default two workers fail at once. `CANARY_SERVERS=full` causes eight faults, and runs a Synapse as
+installed for 30 minutes.
 """
 
 import json
@@ -35,7 +35,9 @@ only_in_full = pytest.mark.skipif(not FULL, reason="needs CANARY_SERVERS=full")
 LISTEN = "127.0.27.20:9465"
 QUICK = {name for name in SUPPORT if FUNCTIONS[name].quick}
 INCONCLUSIVE, TRIES = 3, 3
-"""On a machine that is too busy to judge, the check reports that, or the homeserver does not answer in time."""
+"""On a machine that is too busy to judge, the check reports that, or the homeserver does not answer in
+time.
+"""
 CHECK_S = 600.0
 STOCK_S = 1800.0
 

@@ -1,4 +1,5 @@
-"""A real Synapse that is short of CPU time recovers from an outage as soon with canary's extra traffic as without it.
+"""A real Synapse that is short of CPU time recovers from an outage as soon with canary's extra traffic as
+without it.
 
 The two trials run one after the other, because the homeserver has fixed addresses.
 """
@@ -33,7 +34,10 @@ def cpu_s(pids: Sequence[int]) -> float:
 
 @contextmanager
 def held_to(share: float, pids: Sequence[int]) -> Iterator[None]:
-    """Stop the processes whenever they have together used more than this share of a core. A cgroup would need privileges."""
+    """Stop the processes whenever they have together used more than this share of a core.
+
+    A cgroup would need privileges.
+    """
     done = threading.Event()
 
     def hold() -> None:
@@ -93,6 +97,7 @@ def test_a_busy_synapse_recovers_as_soon_as_without_extra_traffic(tmp_path: Path
                 with held_to(share, pids):
                     recovered_s[extra] = recovery_s(homeserver, fleet)
                 print(
-                    f"\nextra_traffic = {extra}, {share:.0%} of a core: recovered after {recovered_s[extra]:.0f} s"
+                    f"\nextra_traffic = {extra}, {share:.0%} of a core: "
+                    f"recovered after {recovered_s[extra]:.0f} s"
                 )
     assert recovered_s["true"] <= 1.2 * recovered_s["false"] + NOISE_S

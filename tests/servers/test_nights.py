@@ -35,7 +35,10 @@ def false_claims(message: Json, act: Act) -> Iterator[str]:
 
 
 def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
-    """Cause a fault and repair it. Yield what is false in the messages from `lag_s` after its begin, and in the last one."""
+    """Cause a fault and repair it.
+
+    Yield what is false in the messages from `lag_s` after its begin, and in the last one.
+    """
     began_wall = on_call.note(act.title)
     with act.fault(on_call.site.servers):
         time.sleep(LAG_S)

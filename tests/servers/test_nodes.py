@@ -1,4 +1,6 @@
-"""Shards with `address_per_node`, whose name a real dnsmasq serves: rollouts on the test cluster, and a spot check with every other driver."""
+"""Shards with `address_per_node`, whose name a real dnsmasq serves: rollouts on the test cluster, and a spot
+check with every other driver.
+"""
 
 import time
 from collections.abc import Iterator
@@ -24,7 +26,9 @@ OLD, NEW = ([f"chat-{number}" for number in numbers] for numbers in ((1, 2, 3), 
 
 
 def following(driver: str, url: str, description: str = "", **options: str) -> str:
-    """Return the regions.toml of a shard whose nodes have the addresses of `HOST`, and the scheme and port of `url`."""
+    """Return the regions.toml of a shard whose nodes have the addresses of `HOST`, and the scheme and port of
+    `url`.
+    """
     named = url.replace(urlsplit(url).hostname, HOST)
     config = watching(driver, {}, f"address_per_node = true\n{description}", url=named, **options)
     return config.removesuffix("[shards.chat.nodes]\n")
@@ -51,7 +55,10 @@ class Rollout:
         self.dnsmasq.publish(urlsplit(nodes[name]["url"]).hostname for name in self.listed)
 
     def replace(self, old: str, new: str, build: str, closes_after_s: float) -> float:
-        """List the node `new` with this build in place of `old`, which is then killed. Return the Unix time of the change."""
+        """List the node `new` with this build in place of `old`, which is then killed.
+
+        Return the Unix time of the change.
+        """
         self.cluster.order("deploy", "--build", build, "--node", new)
         self.listed[self.listed.index(old)] = new
         self.publish()

@@ -1,6 +1,7 @@
 """One fleet on all four servers as they are installed: half an hour without a false page.
 
-Only `CANARY_SERVERS=full` runs it. Each server has the settings of its package, and what canary's how-to for it asks for.
+Only `CANARY_SERVERS=full` runs it. Each server has the settings of its package, and what canary's how-to for
+it asks for.
 """
 
 import json
@@ -27,7 +28,10 @@ pytestmark = [
 
 HEALTHY_S = 1800.0
 MEMBERS = 6
-"""Canaries of each server that send and receive. As many more only detect leaks, so each server has twelve."""
+"""Canaries of each server that send and receive.
+
+As many more only detect leaks, so each server has twelve.
+"""
 XMPP = ("prosody", "ejabberd")
 DATABASE = "127.0.22.40"
 
@@ -35,7 +39,10 @@ DATABASE = "127.0.22.40"
 def config_of(urls: dict[str, str], place: Path) -> str:
     more = {
         "synapse": f'driver = "matrix"\nsecret_env = "SYNAPSE"\nsessions = "{place / "sessions"}"\nusers = 24\n',
-        "centrifugo": f'driver = "centrifugo"\nsecret_env = "CENTRIFUGO"\naudience = "{AUDIENCE}"\nissuer = "{ISSUER}"\nusers = 24\n',
+        "centrifugo": (
+            f'driver = "centrifugo"\nsecret_env = "CENTRIFUGO"\naudience = "{AUDIENCE}"\n'
+            f'issuer = "{ISSUER}"\nusers = 24\n'
+        ),
     } | {
         name: f'driver = "xmpp"\nsecret_env = "XMPP"\ndomain = "{name}.test"\nca_file = "{place / "ca.pem"}"\n'
         for name in XMPP

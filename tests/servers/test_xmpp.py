@@ -1,7 +1,7 @@
 """The XMPP driver, and a fleet that uses it, on a real ejabberd cluster of two nodes and a real prosody.
 
-`CANARY_SERVERS=full` watches each server for ten healthy minutes, causes every fault three times and prints the
-figures.
+`CANARY_SERVERS=full` watches each server for ten healthy minutes, causes every fault three times and prints
+the figures.
 """
 
 import os
@@ -39,10 +39,12 @@ BEFORE_S = 6.0
 PAGE_WITHIN_S = 8.0
 PARTITION_S = 16.0
 DOWN_S = 7.0
-"""How long a node is down: longer than a period and the deadline, because ejabberd delivers the missed messages at the next login.
+"""How long a node is down: longer than a period and the deadline, because ejabberd delivers the missed
+messages at the next login.
 
 A busy machine needs some ten seconds more to start it. Together that is less than
-`session_down`, so it causes no page."""
+`session_down`, so it causes no page.
+"""
 PASSWORD = "the password of the canaries"
 
 BEATS = """
@@ -105,7 +107,7 @@ def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Prosody]:
         yield server
 
 
-# --- the driver alone ----------------------------------------------------------------------------------------------
+# --- the driver alone ---------------------------------------------------------------------------------------
 
 
 class Breakable(Sockets):
@@ -230,7 +232,7 @@ async def test_a_wrong_password_and_a_missing_account_are_reported_differently(
             await driver.prepare([canary])
 
 
-# --- functions -----------------------------------------------------------------------------------------------------
+# --- functions ----------------------------------------------------------------------------------------------
 
 
 def test_without_mod_offline_only_the_catch_up_fails(cluster: Ejabberd, tmp_path: Path):
@@ -273,7 +275,7 @@ async def test_a_lost_contact_fails_one_list_of_channels(cluster: Ejabberd):
         assert [bool((await driver.perform(user, listing)).found) for _ in range(2)] == [False, True]
 
 
-# --- a fleet -------------------------------------------------------------------------------------------------------
+# --- a fleet ------------------------------------------------------------------------------------------------
 
 
 @contextmanager

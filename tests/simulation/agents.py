@@ -1,7 +1,9 @@
-"""Simulates many agents in virtual time, one or several for each region, and compares their verdicts with what truly happened everywhere.
+"""Simulates many agents in virtual time, one or several for each region, and compares their verdicts with
+what truly happened everywhere.
 
-Each shard is at home in one region, and all regions watch all shards. So most routes lead from one agent to another. The further agents of
-a region are its instances: those with the same name in all regions judge each other's messages.
+Each shard is at home in one region, and all regions watch all shards. So most routes lead from one agent to
+another. The further agents of a region are its instances: those with the same name in all regions judge each
+other's messages.
 """
 
 from collections.abc import Iterator
@@ -63,7 +65,10 @@ from tests.simulation.play import (
 from tests.simulation.tolerances import REMOTE_SEND_ERROR_S
 
 CALM_ROUNDS = 10
-"""Number of rounds after the recovery in which no agent may page. They are fewer than for a single agent, and there are more agents."""
+"""Number of rounds after the recovery in which no agent may page.
+
+They are fewer than for a single agent, and there are more agents.
+"""
 
 SEEN_REMOTELY = judgement.LIVE
 """Only the agent that sends gets the answers of a shard, and has canaries outside the channel."""
@@ -82,14 +87,19 @@ RECORDED = (
     Alarm,
     IncidentChanged,
 )
-"""The types of the events that are kept of each agent. All events of a hundred agents would need several times the memory."""
+"""The types of the events that are kept of each agent.
+
+All events of a hundred agents would need several times the memory.
+"""
 
 NAMED_WITHIN_ROUNDS = 6
 """Within this time, the other agents must know that a heartbeat failed at one of them."""
 
 
 def config_of_agents(options: Options, regions: int, instances: int = 1) -> Config:
-    """Return a configuration in which each region is the home of one shard, watches all, and has so many agents."""
+    """Return a configuration in which each region is the home of one shard, watches all, and has so many
+    agents.
+    """
     config = config_of(replace(options, shards=regions, regions=regions))
     names = tuple(f"i{number}" for number in range(2, instances + 1))
     config = replace(config, regions=tuple(replace(region, instances=names) for region in config.regions))
@@ -115,26 +125,37 @@ class Troubles:
     away_rounds: float = 0.0
     """The last agent is stopped for so many rounds before the disruptions begin."""
     wrong_s: tuple[float, ...] = ()
-    """For each agent from the second on, how wrong the clock of its machine is. The error is unknown to the agents.
+    """For each agent from the second on, how wrong the clock of its machine is.
 
-    Agents without an entry run on the machine of the first one."""
+    The error is unknown to the agents. Agents without an entry run on the machine of the first one.
+    """
     dated: bool = False
     """The nodes send the time in their answers."""
     cut_rounds: float = 0.0
-    """The last agent reaches neither a shard nor the control target for so many rounds, while the disruptions go on."""
+    """The last agent reaches neither a shard nor the control target for so many rounds, while the disruptions
+    go on.
+    """
     restarts: int = 0
     """So many of the other agents are killed and restarted at some time during the disruptions."""
     waits_for_recovery: bool = True
     """Go on until every incident is resolved. After a small loss that takes hundreds of rounds.
 
-    Otherwise no agent sends any more after the last disruption. Each still settles the heartbeats that it has sent."""
+    Otherwise no agent sends any more after the last disruption. Each still settles the heartbeats that it has
+    sent.
+    """
     everywhere: bool = False
-    """There are about as many disruptions at a time as regions. Otherwise there is mostly one, and sometimes time to recover."""
+    """There are about as many disruptions at a time as regions.
+
+    Otherwise there is mostly one, and sometimes time to recover.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Absence:
-    """A time in which the agent of `run` was killed or cut off. `kind` is the kind of disruption that this is for the agent itself."""
+    """A time in which the agent of `run` was killed or cut off.
+
+    `kind` is the kind of disruption that this is for the agent itself.
+    """
 
     run: Run
     kind: str
@@ -142,7 +163,9 @@ class Absence:
 
 
 def fleet_options(seed: int, hours: float) -> Options:
-    """Return the options for a fleet of many agents: every kind of disruption that can happen while one agent is cut off."""
+    """Return the options for a fleet of many agents: every kind of disruption that can happen while one agent
+    is cut off.
+    """
     drawn = draw(seed)
     return replace(
         drawn,
@@ -156,7 +179,10 @@ def fleet_options(seed: int, hours: float) -> Options:
 
 
 def fleet_troubles(options: Options, agents: int) -> Troubles:
-    """Give each machine a clock that is wrong by up to two units of time. Restart a tenth of the agents, and cut one off for a while."""
+    """Give each machine a clock that is wrong by up to two units of time.
+
+    Restart a tenth of the agents, and cut one off for a while.
+    """
     random = Random(f"machines {options.seed}")
     wrong_s = tuple(random.uniform(-2, 2) * options.unit_s for _ in range(1, agents))
     return Troubles(wrong_s=wrong_s, cut_rounds=20, restarts=max(1, agents // 10), everywhere=True)
@@ -326,7 +352,9 @@ async def _restart(run: Run, agent: _Agent, chance: Random, absences: list[Absen
 
 
 async def _cut_off(run: Run, agent: _Agent, lasting_s: float, absences: list[Absence]) -> None:
-    """Disconnect the machine of an agent from all shards and from the control target, and add the time to `absences`."""
+    """Disconnect the machine of an agent from all shards and from the control target, and add the time to
+    `absences`.
+    """
     assert isinstance(agent, _AgentElsewhere), "an agent that is cut off needs a machine of its own"
     place, world = place_of(run.plan.canaries[0].region, run.plan.instance), run.world
     await trio.sleep(20 * run.options.period_s)
@@ -346,7 +374,7 @@ def _as_disruption(absence: Absence, run: Run) -> Disruption:
     return Disruption(kind, region, shard, NOTHING, 0.0, absence.spell.from_at, absence.spell.until_at)
 
 
-# --- the judge with all events -----------------------------------------------------------------------------------------
+# --- the judge with all events ------------------------------------------------------------------------------
 
 
 def failures(runs: list[Run], has_recovered: bool = True) -> list[str]:
@@ -392,7 +420,10 @@ def _with_own_disruptions(run: Run) -> Run:
 
 
 def possible(run: Run, sent: dict[HeartbeatId, Sent]) -> Iterator[str]:
-    """Check that each last verdict is possible, given what truly happened to the heartbeat. `sent` has those of all agents."""
+    """Check that each last verdict is possible, given what truly happened to the heartbeat.
+
+    `sent` has those of all agents.
+    """
     resumed = {event.heartbeat.id for _, event in run.of(judgement.Resumed)}
     heard, remote = _heard(run), {canary.name for canary in run.plan.remote_senders}
     for (name, route), settled in _last(run).items():
@@ -404,13 +435,18 @@ def possible(run: Run, sent: dict[HeartbeatId, Sent]) -> Iterator[str]:
             allowed |= _excuses(run, sent[name], route, heard_at)
         if settled.verdict not in allowed:
             words = " or ".join(sorted(one.value for one in allowed))
-            yield f"{name} to {route.receiver}: said {settled.verdict.value} ({settled.reason}), true is {words}"
+            yield (
+                f"{name} to {route.receiver}: said {settled.verdict.value} ({settled.reason}), "
+                f"true is {words}"
+            )
 
 
 def _excuses(run: Run, sent: Sent, route: Route, heard_at: list[float]) -> set[Verdict]:
-    """Return the verdicts that excuse a missing heartbeat because of what happened to the receiver shortly before or afterwards.
+    """Return the verdicts that excuse a missing heartbeat because of what happened to the receiver shortly
+    before or afterwards.
 
-    The agent does not know exactly when another one sent the heartbeat, and so when its deadline was."""
+    The agent does not know exactly when another one sent the heartbeat, and so when its deadline was.
+    """
     found, error_s = set[Verdict](), REMOTE_SEND_ERROR_S * run.options.unit_s
     for shift_s in (-error_s, error_s):
         heartbeat = structs.replace(sent.heartbeat, due_at=sent.heartbeat.due_at + shift_s)
@@ -420,7 +456,9 @@ def _excuses(run: Run, sent: Sent, route: Route, heard_at: list[float]) -> set[V
 
 
 def complete(run: Run) -> Iterator[str]:
-    """Check that this agent judged every accepted heartbeat of the other agent on every route, while it could."""
+    """Check that this agent judged every accepted heartbeat of the other agent on every route, while it
+    could.
+    """
     judged, heard = _last(run).keys(), {name for name, _ in _heard(run)}
     remote = {canary.name: canary.shard for canary in run.plan.remote_senders}
     for message in run.world.truth.messages.values():
@@ -439,8 +477,8 @@ def _could_judge(run: Run, message: Message, is_heard: bool) -> bool:
     if message.committed_at is None or due_at + within_s > run.stopped_at:
         return False
     started = [life.from_at for life in run.lives]
-    # An agent that has just started expects nothing from before its first session, nor what its first search finds. One that dies
-    # loses what it has not written yet.
+    # An agent that has just started expects nothing from before its first session, nor what its first search
+    # finds. One that dies loses what it has not written yet.
     if any(at - within_s <= due_at <= at + 20 * run.options.unit_s for at in started):
         return False
     if any(killed.touches(due_at - period_s, due_at + within_s) for killed in _absences(run)):
@@ -469,7 +507,9 @@ def _is_store_blind(run: Run, message: Message, within_s: float) -> bool:
 
 
 def named(runs: list[Run]) -> Iterator[str]:
-    """Check that the other agents know of the heartbeats that failed at one, so that they export their part of the traces."""
+    """Check that the other agents know of the heartbeats that failed at one, so that they export their part
+    of the traces.
+    """
     results = [{event.heartbeat.id: (at, is_success(event)) for at, event in run.of(Closed)} for run in runs]
     known = [{event.heartbeat for _, event in run.of(FailedElsewhere)} for run in runs]
     within_s = NAMED_WITHIN_ROUNDS * runs[0].options.period_s

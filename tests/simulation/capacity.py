@@ -14,7 +14,10 @@ QUEUE_ROUNDS = 2
 
 @dataclass(slots=True)
 class Queue:
-    """One worker for all messages of a shard. Beside it, the queue is computed that the usual heartbeats alone would cause."""
+    """One worker for all messages of a shard.
+
+    Beside it, the queue is computed that the usual heartbeats alone would cause.
+    """
 
     period_s: float
     message_s: float = 0.0
@@ -65,7 +68,9 @@ class Queue:
 
 
 def overloads(queues: Mapping[str, Queue]) -> Iterator[str]:
-    """Check that the queue of each shard was never much longer than under the usual traffic, so that it is gone about as soon."""
+    """Check that the queue of each shard was never much longer than under the usual traffic, so that it is
+    gone about as soon.
+    """
     for shard, queue in queues.items():
         if queue.added_s > QUEUE_ROUNDS * queue.period_s:
             yield f"extra traffic made the queue of {shard} longer by {queue.added_s:.0f} s"

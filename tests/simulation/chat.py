@@ -1,9 +1,9 @@
 """A simulated chat that implements the driver interface directly, without sockets, HTTP or JSON.
 
-`canary.testing.memory` works below the real driver and is exact to the byte. This chat is a hundred times faster, and it
-records what truly happened to every message. Faults are set from outside: the build that a node runs, nodes that are down,
-and gates that hold data back. All waiting is done by trio and all random numbers come from one generator, so with
-deterministic scheduling a seed always gives the same history.
+`canary.testing.memory` works below the real driver and is exact to the byte. This chat is a hundred times
+faster, and it records what truly happened to every message. Faults are set from outside: the build that a
+node runs, nodes that are down, and gates that hold data back. All waiting is done by trio and all random
+numbers come from one generator, so with deterministic scheduling a seed always gives the same history.
 """
 
 import socket
@@ -60,7 +60,7 @@ ALIEN = 0.002
 """Share of deliveries that are followed by a message that is no heartbeat of this fleet."""
 
 
-# --- the truth -----------------------------------------------------------------------------------------------------
+# --- the truth ----------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
@@ -70,7 +70,10 @@ class Message:
     heartbeat: Heartbeat
     body: dict[str, Any]
     recognised: wire.Recognised | None
-    """What `wire.recognise` returns for `body`. All clients read the same bytes, so the simulation parses them once."""
+    """What `wire.recognise` returns for `body`.
+
+    All clients read the same bytes, so the simulation parses them once.
+    """
     posts: int = 0
     committed_at: float | None = None
     acknowledged: bool = False
@@ -112,7 +115,10 @@ class Spell:
 class Truth:
     messages: dict[HeartbeatId, Message] = field(default_factory=dict)
     deliveries: dict[tuple[HeartbeatId, str], Delivery] = field(default_factory=dict)
-    """By message and connection, because a canary may have two connections for a moment. Empty if `World.has_deliveries` is false."""
+    """By message and connection, because a canary may have two connections for a moment.
+
+    Empty if `World.has_deliveries` is false.
+    """
     dark: dict[CanaryName, list[Spell]] = field(default_factory=dict)
     """When a canary had no session, or a session without any data."""
     restarts: list[tuple[float, str]] = field(default_factory=list)
@@ -122,7 +128,7 @@ class Truth:
         return any(spell.touches(from_at, until_at) for spell in self.dark[canary])
 
 
-# --- the world -----------------------------------------------------------------------------------------------------
+# --- the world ----------------------------------------------------------------------------------------------
 
 
 class Gate:
@@ -228,7 +234,10 @@ class World:
             for instance in ("", *region.instances)
             for name in region.watches
         }
-        """From each machine with an agent to each shard. An agent with all regions uses the links of the first ones."""
+        """From each machine with an agent to each shard.
+
+        An agent with all regions uses the links of the first ones.
+        """
         for shard in config.shards:
             for entry in shard.entries:
                 node = self.nodes[entry.name] = Node(entry.name, shard.name, shard.region)
@@ -238,7 +247,10 @@ class World:
         self._chats = {"": self.chats}
 
     def chats_of(self, instance: str) -> dict[str, "Chat"]:
-        """Return the drivers of the agents with this name. Their users and channels are others than those of the first ones."""
+        """Return the drivers of the agents with this name.
+
+        Their users and channels are others than those of the first ones.
+        """
         if instance not in self._chats:
             self._chats[instance] = {shard.name: Chat(self, shard, instance) for shard in self.config.shards}
         return self._chats[instance]
@@ -406,7 +418,10 @@ class DirectSession:
         return self._began_at + floor(max(at - self._began_at, 0.0) / PING_EVERY_S) * PING_EVERY_S
 
     def hand(self, message: wire.Recognised | None, at: float) -> None:
-        """Write a message to the socket. It reaches the client at `at`. None stands for a message that is no heartbeat."""
+        """Write a message to the socket.
+
+        It reaches the client at `at`. None stands for a message that is no heartbeat.
+        """
         self._handed += 1
         heappush(self._pending, (at, self._handed, message))
         self._world.clock.call_at(at, self.poke)
@@ -619,7 +634,9 @@ class Chat:
     async def reach(self, canary: Canary, within_s: float, upgrade: bool = False) -> Node:
         """Send a request to the canary's address and return the node there.
 
-        With `upgrade` the request opens a websocket, and the node's first message must arrive too. Raises Unreachable."""
+        With `upgrade` the request opens a websocket, and the node's first message must arrive too. Raises
+        Unreachable.
+        """
         node = self._world.node_of(canary)
         await self._hop(canary, node)
         if not node.up:
@@ -680,7 +697,10 @@ class Chat:
         message.replayable = message.stored and not (build.unreplayed and chance() < build.unreplayed)
 
     def _hand_out(self, origin: Node, message: Message, hops_s: dict[bool, float]) -> None:
-        """Deliver a message. A build with the `swapped` fault delivers every second message of a sender before the first."""
+        """Deliver a message.
+
+        A build with the `swapped` fault delivers every second message of a sender before the first.
+        """
         sender = message.heartbeat.sender
         if origin.build.swapped and sender not in origin.held:
             origin.held[sender] = message
@@ -738,7 +758,9 @@ class Chat:
             yield "bad luck"
 
     def _alien(self, body: dict[str, Any]) -> dict[str, Any]:
-        """Return other traffic of a channel: a person's message, a heartbeat of another fleet, or one of ours without its field."""
+        """Return other traffic of a channel: a person's message, a heartbeat of another fleet, or one of ours
+        without its field.
+        """
         return self._world.random.choice(
             [
                 {"id": "a-person-7", "text": "hello?"},

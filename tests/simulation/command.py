@@ -1,10 +1,12 @@
-"""Runs many simulations of a fleet, one for each seed: `python -m tests.simulation --seeds 40`, or `--seed 7` for one.
+"""Runs many simulations of a fleet, one for each seed: `python -m tests.simulation --seeds 40`, or `--seed 7`
+for one.
 
-With `--seeds`, it also plays fleets in several regions, and prints what an agent costs as regions are added. With `--regions 10`, it plays only
-fleets of many agents: `--seeds 10` ten fleets with an agent in each region, `--seed 1 --instances 10` one with ten agents in each.
+With `--seeds`, it also plays fleets in several regions, and prints what an agent costs as regions are added.
+With `--regions 10`, it plays only fleets of many agents: `--seeds 10` ten fleets with an agent in each
+region, `--seed 1 --instances 10` one with ten agents in each.
 
-As many run at a time as there are cores. Prints a summary of each, and for a failed check the command that repeats the run.
-Exits with 0 if all checks passed, 1 otherwise.
+As many run at a time as there are cores. Prints a summary of each, and for a failed check the command that
+repeats the run. Exits with 0 if all checks passed, 1 otherwise.
 """
 
 import gc
@@ -22,14 +24,19 @@ from tests.simulation.judgement import failures
 from tests.simulation.play import Options, Run, draw, simulate
 
 FLEETS = ((2, 1), (2, 2), (3, 1), (4, 1))
-"""The numbers of regions, and of agents in each, in the fleets of several agents. Each region has a shard with three nodes."""
+"""The numbers of regions, and of agents in each, in the fleets of several agents.
+
+Each region has a shard with three nodes.
+"""
 FLEET_HOURS = 0.75
 """Length of their phase with disruptions: 45 rounds."""
 MANY_AGENTS = 20
 MANY_AGENTS_HOURS = 40 / 60
-"""The same for fleets with more than `MANY_AGENTS` agents: 40 rounds. They also do not wait for the end of the incidents.
+"""The same for fleets with more than `MANY_AGENTS` agents: 40 rounds.
 
-So a hundred agents take less than 15 minutes of CPU time. Smaller fleets check how incidents end."""
+They also do not wait for the end of the incidents. So a hundred agents take less than 15 minutes of CPU time.
+Smaller fleets check how incidents end.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +99,10 @@ class FleetReport:
         agent_ms = 1000 * self.cpu_s / agents / self.rounds
         verdict = "ok" if not self.failures else f"{len(self.failures)} FAILURES"
         return (
-            f"{self.regions:3} regions x {self.instances:2} agents: {self.routes // agents:3} routes for each agent, {self.deliveries:7} verdicts,"
-            f" {self.disruptions.total():3} disruptions and {self.restarts:2} restarts in {self.rounds:.0f} rounds; CPU for each agent and round {agent_ms:4.0f} ms,"
-            f" for each verdict {1e6 * self.cpu_s / self.deliveries:3.0f} µs  {verdict}"
+            f"{self.regions:3} regions x {self.instances:2} agents: {self.routes // agents:3} routes for "
+            f"each agent, {self.deliveries:7} verdicts, {self.disruptions.total():3} disruptions and "
+            f"{self.restarts:2} restarts in {self.rounds:.0f} rounds; CPU for each agent and round "
+            f"{agent_ms:4.0f} ms, for each verdict {1e6 * self.cpu_s / self.deliveries:3.0f} µs  {verdict}"
         )
 
 
@@ -158,8 +166,10 @@ def play_fleets(seeds: list[int], regions: int, instances: int) -> int:
             print(f"seed {fleets[-1].seed}: {fleets[-1].line()}", flush=True)
     used = getrusage(RUSAGE_CHILDREN)
     print(
-        f"{used.ru_utime + used.ru_stime:.0f} s of CPU time with the checks, at most {used.ru_maxrss / 1024:.0f} MB of memory in a process\n"
-        f"{sum(fleet.deliveries for fleet in fleets)} verdicts, {sum(fleet.restarts for fleet in fleets)} restarts, disruptions: "
+        f"{used.ru_utime + used.ru_stime:.0f} s of CPU time with the checks, "
+        f"at most {used.ru_maxrss / 1024:.0f} MB of memory in a process\n"
+        f"{sum(fleet.deliveries for fleet in fleets)} verdicts, "
+        f"{sum(fleet.restarts for fleet in fleets)} restarts, disruptions: "
         + counted(sum((fleet.disruptions for fleet in fleets), Counter[str]()))
     )
     return tell_fleets(sorted(fleets, key=lambda fleet: fleet.seed))
@@ -167,8 +177,14 @@ def play_fleets(seeds: list[int], regions: int, instances: int) -> int:
 
 def line(report: Report, progress: str) -> str:
     options = report.options
-    shape = f"{options.shards} shard x 3 nodes x {options.regions} region, a heartbeat every {options.period_s:g} s"
-    told = f"{report.hours:6.1f} h {sum(report.verdicts.values()):6} verdicts {sum(report.disruptions.values()):3} disruptions {report.pages:3} pages"
+    shape = (
+        f"{options.shards} shard x 3 nodes x {options.regions} region, "
+        f"a heartbeat every {options.period_s:g} s"
+    )
+    told = (
+        f"{report.hours:6.1f} h {sum(report.verdicts.values()):6} verdicts "
+        f"{sum(report.disruptions.values()):3} disruptions {report.pages:3} pages"
+    )
     verdict = "ok" if not report.failures else f"{len(report.failures)} FAILURES"
     return f"{progress:>8} seed {options.seed:<5} {told} {report.cpu_s:5.1f} s  {verdict}   {shape}"
 
@@ -211,7 +227,8 @@ def sum_up(reports: list[Report], took_s: float) -> int:
         + counted(Counter({one.value: n for one, n in verdicts.items()}))
     )
     print(
-        f"{pages} pages in {incidents} incidents of {sum((report.disruptions for report in reports), Counter[str]()).total()} disruptions"
+        f"{pages} pages in {incidents} incidents of "
+        f"{sum((report.disruptions for report in reports), Counter[str]()).total()} disruptions"
     )
     failed = sorted((report for report in reports if report.failures), key=lambda report: report.options.seed)
     for report in failed:

@@ -61,7 +61,7 @@ class Stage:
     """Kill the agent and restart it after this many seconds."""
 
 
-# --- builds: what a node does wrong while it runs one ---------------------------------------------------------------
+# --- builds: what a node does wrong while it runs one -------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +130,10 @@ FAULTS = {
 
 
 async def run_build(stage: Stage, node: Node, build: Build, lasting_s: float) -> None:
-    """Run a build on a node for a while. The node either switches at once, or restarts and closes its sockets."""
+    """Run a build on a node for a while.
+
+    The node either switches at once, or restarts and closes its sockets.
+    """
     if stage.random.random() < 0.5 and not build.helloless:
         node.build = build
         await trio.sleep(lasting_s)
@@ -142,7 +145,7 @@ async def run_build(stage: Stage, node: Node, build: Build, lasting_s: float) ->
         await stage.world.restart(node, down_s, GOOD, GOING_AWAY)
 
 
-# --- from outside ---------------------------------------------------------------------------------------------------
+# --- from outside -------------------------------------------------------------------------------------------
 
 
 async def be_down(stage: Stage, node: Node, lasting_s: float) -> None:
@@ -169,7 +172,9 @@ async def fall_silent(stage: Stage, node: Node, lasting_s: float) -> None:
 
 
 async def send_away(stage: Stage, node: Node, lasting_s: float) -> None:
-    """Close every websocket soon after it opens with code 1000, after which official clients do not reconnect."""
+    """Close every websocket soon after it opens with code 1000, after which official clients do not
+    reconnect.
+    """
     ends_at = trio.current_time() + lasting_s
     while trio.current_time() < ends_at:
         for session in list(node.sessions):
@@ -226,7 +231,9 @@ async def roll_well(stage: Stage, shard: str, lasting_s: float) -> None:
 
 
 async def roll_badly(stage: Stage, shard: str, lasting_s: float) -> None:
-    """Deploy the build of 9 December 2020, which delivers only to clients of its own node, and roll it back."""
+    """Deploy the build of 9 December 2020, which delivers only to clients of its own node, and roll it
+    back.
+    """
     await roll(stage, shard, LOCAL_FANOUT, lasting_s / 3)
     await roll(stage, shard, GOOD, stage.period_s / 2)
 
@@ -273,7 +280,7 @@ AGENT: dict[str, Callable[[Stage, float], Awaitable[None]]] = {
 }
 
 
-# --- drawing ---------------------------------------------------------------------------------------------------------
+# --- drawing ------------------------------------------------------------------------------------------------
 
 Play = Callable[[], Awaitable[None]]
 
@@ -288,7 +295,10 @@ class DisruptionSource:
         self.drawn: list[Disruption] = []
 
     async def play_one(self, lasting_s: float) -> None:
-        """Play one disruption of a random kind at a random free place to its end. Do nothing if no place is free."""
+        """Play one disruption of a random kind at a random free place to its end.
+
+        Do nothing if no place is free.
+        """
         drawn = self._draw(lasting_s)
         if drawn is None:
             return
@@ -302,7 +312,9 @@ class DisruptionSource:
         self._taken -= places
 
     def _places(self, disruption: Disruption) -> set[str]:
-        """Return the places that a disruption occupies: a rollout takes all nodes of its shard, a lost network takes all links."""
+        """Return the places that a disruption occupies: a rollout takes all nodes of its shard, a lost
+        network takes all links.
+        """
         if disruption.kind == "unplugged":
             return {disruption.place, *(f"{region}-{shard}" for region, shard in self._stage.world.links)}
         if disruption.kind.endswith("rollout"):

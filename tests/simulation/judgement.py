@@ -1,7 +1,8 @@
 """The checks that every simulated run must pass. Each check yields one line for each thing that is wrong.
 
-Verdicts are checked twice. The reference judge of `tests/properties` reads the finished history of facts: did the ledger draw
-the right conclusions? The records of the simulated chat show what truly happened: were the facts right?
+Verdicts are checked twice. The reference judge of `tests/properties` reads the finished history of facts: did
+the ledger draw the right conclusions? The records of the simulated chat show what truly happened: were the
+facts right?
 """
 
 from collections import Counter, OrderedDict, deque
@@ -49,14 +50,18 @@ FACTS = (
 )
 
 FLAGGED_ROUNDS = 12
-"""A total loss on some route must page within this many rounds and a deadline, even if it begins with a restart."""
+"""A total loss on some route must page within this many rounds and a deadline, even if it begins with a
+restart.
+"""
 FLAGGED_LATER_ROUNDS = 60
 """The same for a loss of at least half, or of something that is checked less often."""
 RESTARTS_ROUNDS = 100
 QUIET_ROUNDS = 2
 """A page may follow the last evidence of a disruption within this many rounds."""
 HELD_MAX = 500_000
-"""Limit for the entries of all containers of a watch: the sum of its own limits for the largest simulated plan."""
+"""Limit for the entries of all containers of a watch: the sum of its own limits for the largest simulated
+plan.
+"""
 
 
 def failures(run: Run) -> list[str]:
@@ -69,7 +74,7 @@ def failures(run: Run) -> list[str]:
     return found
 
 
-# --- promises of the fleet and the ledger ----------------------------------------------------------------------------
+# --- promises of the fleet and the ledger -------------------------------------------------------------------
 
 
 def sent_once(run: Run) -> Iterator[str]:
@@ -99,12 +104,14 @@ def settled_once(run: Run) -> Iterator[str]:
         yield f"{len(run.unsettled)} heartbeats were never settled, such as {next(iter(run.unsettled))}"
 
 
-# --- the judge of the finished history -------------------------------------------------------------------------------
+# --- the judge of the finished history ----------------------------------------------------------------------
 
 
 @dataclass(slots=True)
 class _Facts:
-    """The facts of one run of the agent, by heartbeat and by canary, each with its position in the history."""
+    """The facts of one run of the agent, by heartbeat and by canary, each with its position in the
+    history.
+    """
 
     beats: dict[HeartbeatId, list[tuple[int, properties.Seen]]] = field(default_factory=dict)
     sessions: dict[CanaryName, list[tuple[int, properties.Seen]]] = field(default_factory=dict)
@@ -173,8 +180,8 @@ def _facts(life: Life) -> _Facts:
 def judged(run: Run) -> Iterator[str]:
     """Check that the last verdict and the last live state of each route are those of the reference judge.
 
-    Heartbeats that were under way while the agent was stopped are left out, because the judge assumes that time is always
-    reported without delay."""
+    Heartbeats that were under way while the agent was stopped are left out, because the judge assumes that
+    time is always reported without delay."""
     names = tuple(canary.name for canary in run.plan.canaries)
     routes: dict[CanaryName, list[Route]] = {}
     for route in run.plan.routes:
@@ -225,7 +232,7 @@ def _words(pair: tuple[Any, Any]) -> str:
     return " and ".join("nothing" if one is None else one.value for one in pair)
 
 
-# --- the chat's own truth --------------------------------------------------------------------------------------------
+# --- the chat's own truth -----------------------------------------------------------------------------------
 
 
 def possible(run: Run) -> Iterator[str]:
@@ -298,13 +305,17 @@ def _looks(run: Run, name: HeartbeatId) -> dict[Any, list[Looked]]:
 
 
 TOLD_S = 31.0
-"""Simulated time in which the judge takes an arrival: it wakes every half minute, twice in each round, to save time."""
+"""Simulated time in which the judge takes an arrival: it wakes every half minute, twice in each round, to
+save time.
+"""
 
 
 def _unheard(run: Run, heard: dict[tuple[HeartbeatId, CanaryName], list[float]]) -> Iterator[str]:
-    """Check that every message that arrived at a client was reported, unless the agent was killed at that moment.
+    """Check that every message that arrived at a client was reported, unless the agent was killed at that
+    moment.
 
-    If two sessions of one canary each got a copy, one report is right."""
+    If two sessions of one canary each got a copy, one report is right.
+    """
     deaths = [
         disruption.from_at for disruption in run.disruptions if disruption.kind == "killed and restarted"
     ]
@@ -318,13 +329,15 @@ def _unheard(run: Run, heard: dict[tuple[HeartbeatId, CanaryName], list[float]])
             yield f"{key[0]} came to {key[1]} at {copies}, told were {told}"
 
 
-# --- pages -----------------------------------------------------------------------------------------------------------
+# --- pages --------------------------------------------------------------------------------------------------
 
 
 def paged_with_cause(run: Run) -> Iterator[str]:
-    """Check that each page has a cause: a disruption of that shard, still there or just over, that may page for this kind.
+    """Check that each page has a cause: a disruption of that shard, still there or just over, that may page
+    for this kind.
 
-    Restarts, stalls of the agent and chance must never page."""
+    Restarts, stalls of the agent and chance must never page.
+    """
     for page in run.pages():
         causes = [
             disruption
@@ -336,11 +349,17 @@ def paged_with_cause(run: Run) -> Iterator[str]:
             <= disruption.until_at + _evidence_s(run) + _held_s(run, page.kind)
         ]
         if not causes and not (page.kind is Kind.DETACHED and _restarts_again_and_again(run, page)):
-            yield f"{page.shard} paged at {page.at:.0f} s for {page.kind.value} without cause; {_around(run, page.at)}"
+            yield (
+                f"{page.shard} paged at {page.at:.0f} s for {page.kind.value} without cause; "
+                f"{_around(run, page.at)}"
+            )
 
 
 def _restarts_again_and_again(run: Run, page: Alarm) -> bool:
-    """Decide whether a node restarted more than twice in a short time. A deploy restarts it once, and a rollback once more."""
+    """Decide whether a node restarted more than twice in a short time.
+
+    A deploy restarts it once, and a rollback once more.
+    """
     since_at = page.at - RESTARTS_ROUNDS * run.options.period_s
     gone = Counter(name for at, name in run.world.truth.restarts if since_at <= at <= page.at)
     names = {node.name for node in run.world.nodes_of(page.shard)}
@@ -348,7 +367,9 @@ def _restarts_again_and_again(run: Run, page: Alarm) -> bool:
 
 
 def _evidence_s(run: Run) -> float:
-    """Return how long after a disruption its last evidence may come: the deadline, the audit window and the last answers."""
+    """Return how long after a disruption its last evidence may come: the deadline, the audit window and the
+    last answers.
+    """
     timing, unit_s = run.config.heartbeat, run.options.unit_s
     return timing.deadline_s + timing.audit_window_s + 6 * unit_s + QUIET_ROUNDS * timing.period_s
 
@@ -368,7 +389,9 @@ def _around(run: Run, at: float) -> str:
 
 
 def flagged(run: Run) -> Iterator[str]:
-    """Check that each disruption with a sure loss of at least half is in an incident, if it was alone and lasted long enough."""
+    """Check that each disruption with a sure loss of at least half is in an incident, if it was alone and
+    lasted long enough.
+    """
     for disruption in run.disruptions:
         if disruption.share < 0.5:
             continue
@@ -386,8 +409,8 @@ def flagged(run: Run) -> Iterator[str]:
             continue
         if alone and disruption.until_at >= until_at and not _in_incident(run, disruption, until_at):
             yield (
-                f"{disruption.kind} of {disruption.place} (share {disruption.share:.0%}) at {disruption.from_at:.0f} s"
-                f" was not flagged by {until_at:.0f} s"
+                f"{disruption.kind} of {disruption.place} (share {disruption.share:.0%}) at "
+                f"{disruption.from_at:.0f} s was not flagged by {until_at:.0f} s"
             )
 
 
@@ -426,7 +449,7 @@ def _open_shards(run: Run, at: float) -> tuple[str, ...]:
     return tuple(shard for one in last.values() if one.resolved_wall is None for shard in one.shards)
 
 
-# --- afterwards ------------------------------------------------------------------------------------------------------
+# --- afterwards ---------------------------------------------------------------------------------------------
 
 
 def came_right(run: Run) -> Iterator[str]:
@@ -442,14 +465,22 @@ def spared(run: Run) -> Iterator[str]:
 
 
 def ended_quietly(run: Run) -> Iterator[str]:
-    """Check that nothing pages after the evidence of the last disruption, and that the last heartbeats are settled in time."""
+    """Check that nothing pages after the evidence of the last disruption, and that the last heartbeats are
+    settled in time.
+    """
     timing, unit_s = run.config.heartbeat, run.options.unit_s
     for page in run.pages():
         if page.at > run.healed_at + _evidence_s(run):
-            yield f"{page.shard} paged at {page.at:.0f} s, {page.at - run.healed_at:.0f} s after the last disruption"
+            yield (
+                f"{page.shard} paged at {page.at:.0f} s, {page.at - run.healed_at:.0f} s after the "
+                "last disruption"
+            )
     patience_s = timing.deadline_s + timing.audit_window_s + 12 * unit_s
     if run.ended_at - run.stopped_at > patience_s:
-        yield f"the last heartbeats took {run.ended_at - run.stopped_at:.0f} s to settle, {patience_s:.0f} s are enough"
+        yield (
+            f"the last heartbeats took {run.ended_at - run.stopped_at:.0f} s to settle, "
+            f"{patience_s:.0f} s are enough"
+        )
 
 
 def bounded(run: Run, held_max: int = HELD_MAX) -> Iterator[str]:

@@ -1,7 +1,9 @@
-"""Plays several faults of the catalogue at once on the simulated chat, in virtual time, and compares the incidents with the catalogue.
+"""Plays several faults of the catalogue at once on the simulated chat, in virtual time, and compares the
+incidents with the catalogue.
 
-The faults, the builds and what must be reported are those of `scenarios/catalogue/faults.toml`. There each fault is at
-`us-east-2`; here it is at any node or shard. Faults that need a learned latency or a rollout without a fault are left out.
+The faults, the builds and what must be reported are those of `scenarios/catalogue/faults.toml`. There each
+fault is at `us-east-2`; here it is at any node or shard. Faults that need a learned latency or a rollout
+without a fault are left out.
 """
 
 import re
@@ -38,10 +40,12 @@ WELL_S, ALONE_S = 20.0, 40.0
 CHECKS_MISSED_S = 12.0
 """When the driver is sure that a node sends no health checks, with the intervals of the proving ground."""
 ENDS_WITHIN_S = 900.0
-"""Limit from the end of a fault to that of its incident: to refute a loss of 5 % takes some hundred messages."""
+"""Limit from the end of a fault to that of its incident: to refute a loss of 5 % takes some hundred
+messages.
+"""
 
 
-# --- the faults of the catalogue -------------------------------------------------------------------------------------
+# --- the faults of the catalogue ----------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +168,9 @@ class Placed:
         return text
 
     def is_reported_by(self, incident: Incident) -> bool:
-        """Return True if the incident has the kind, the shard and the scope of this fault, and no other shard."""
+        """Return True if the incident has the kind, the shard and the scope of this fault, and no other
+        shard.
+        """
         expected, said = self.fault.scope, explanations(incident.scope)
         fits = True
         if expected is not None:
@@ -211,7 +217,7 @@ def draw_pair(random: Random, faults: Sequence[InjectedFault]) -> tuple[Placed, 
             return one, other
 
 
-# --- playing ---------------------------------------------------------------------------------------------------------
+# --- playing ------------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
@@ -331,14 +337,19 @@ def catalogue() -> Catalogue:
 
 
 def report(faults: Sequence[Placed], played: Played) -> str:
-    """Return an empty string if each fault has one incident with its kind and scope, or what was reported instead."""
+    """Return an empty string if each fault has one incident with its kind and scope, or what was reported
+    instead.
+    """
     said = played.pages["all"]
     found = [[incident for incident in said if placed.is_reported_by(incident)] for placed in faults]
     if len(said) == len(faults) and all(len(each) == 1 for each in found):
         return ""
     return (
         "; ".join(
-            f"{incident.kind.value} on {','.join(incident.shards)} [{' | '.join(explanations(incident.scope))[:150]}]"
+            (
+                f"{incident.kind.value} on {','.join(incident.shards)} "
+                f"[{' | '.join(explanations(incident.scope))[:150]}]"
+            )
             + (f" also {','.join(kind.value for kind in incident.also)}" if incident.also else "")
             for incident in said
         )

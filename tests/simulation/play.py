@@ -1,10 +1,12 @@
 """Simulates one fleet in virtual time. Everything that happens follows from one seed.
 
-The fleet is the real one (clients, auditors, watch); the chat is `tests.simulation.chat`. A run has two phases. In the first,
-disruptions come and go. In the second there are none, and the fleet must recover completely.
+The fleet is the real one (clients, auditors, watch); the chat is `tests.simulation.chat`. A run has two
+phases. In the first, disruptions come and go. In the second there are none, and the fleet must recover
+completely.
 
-Time has another unit here: one second in the constants of the program and in the time limits of the configuration becomes
-`unit_s` seconds. So a fleet with one heartbeat a minute waits, polls and asks as often per heartbeat as a fleet at 1 Hz.
+Time has another unit here: one second in the constants of the program and in the time limits of the
+configuration becomes `unit_s` seconds. So a fleet with one heartbeat a minute waits, polls and asks as often
+per heartbeat as a fleet at 1 Hz.
 """
 
 import sys
@@ -58,7 +60,10 @@ IN_UNITS = ("canary.", "tests.simulation.chat")
 """Modules whose constants in seconds are scaled to the unit of time."""
 
 UNHURRIED = {"TICK_S": 5.0, "ALIVE_EVERY_S": 2.0}
-"""Intervals that are made longer still. At their normal length these checks would take most of the time and show nothing here."""
+"""Intervals that are made longer still.
+
+At their normal length these checks would take most of the time and show nothing here.
+"""
 
 CAPACITY = 3.0
 """A shard carries this many times the usual heartbeats, and queues the rest."""
@@ -67,7 +72,7 @@ CALM_ROUNDS = 40
 """Number of rounds after the recovery in which nothing may page."""
 
 
-# --- drawn from the seed ---------------------------------------------------------------------------------------------
+# --- drawn from the seed ------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,12 +165,14 @@ def config_of(options: Options) -> Config:
     )
 
 
-# --- time and chance -------------------------------------------------------------------------------------------------
+# --- time and chance ----------------------------------------------------------------------------------------
 
 
 @contextmanager
 def unit_of_time(unit_s: float, unhurried: Mapping[str, float] = UNHURRIED) -> Iterator[None]:
-    """Scale all constants named `..._S` by `unit_s`, and those in `unhurried` further, while the context is active."""
+    """Scale all constants named `..._S` by `unit_s`, and those in `unhurried` further, while the context is
+    active.
+    """
     kept = [
         (module, name, value)
         for path, module in sorted(sys.modules.items())
@@ -208,7 +215,7 @@ def run_seeded(seed: int, clock: trio.abc.Clock, main: Callable[..., Any], *word
         _run._ALLOW_DETERMINISTIC_SCHEDULING = kept
 
 
-# --- the history -----------------------------------------------------------------------------------------------------
+# --- the history --------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
@@ -286,7 +293,9 @@ class Run:
         return [told for life in self.lives for told in life.of(*kinds)]
 
     def own_faults(self) -> list[Spell]:
-        """Return the periods in which the agent could not judge: it was stopped, its clock was set, or its machine had no network."""
+        """Return the periods in which the agent could not judge: it was stopped, its clock was set, or its
+        machine had no network.
+        """
         disruptions = [
             disruption for disruption in self.disruptions if disruption.kind in ("clock set", "unplugged")
         ]
@@ -305,7 +314,7 @@ class Run:
         return told.hexdigest()
 
 
-# --- playing ---------------------------------------------------------------------------------------------------------
+# --- playing ------------------------------------------------------------------------------------------------
 
 
 def simulate(options: Options) -> Run:
@@ -354,7 +363,9 @@ class _Stalls:
 
 
 class _Agent:
-    """Runs the fleet, and restarts it after a kill with the incident and the heartbeats that a journal would contain."""
+    """Runs the fleet, and restarts it after a kill with the incident and the heartbeats that a journal would
+    contain.
+    """
 
     def __init__(self, run: Run) -> None:
         self.stop = trio.Event()
@@ -441,7 +452,10 @@ It allows for a hold time that has doubled five times, and for the proof that a 
 
 
 async def _come_right(run: Run) -> None:
-    """Wait until no incident is open and every canary has a session. A check after the run decides whether that took too long."""
+    """Wait until no incident is open and every canary has a session.
+
+    A check after the run decides whether that took too long.
+    """
     names = {canary.name for canary in run.plan.canaries}
     with trio.move_on_after(RIGHT_AGAIN_ROUNDS * run.options.period_s):
         while run.incidents or run.attached != names:  # noqa: ASYNC110 - there is no event to wait for
@@ -452,7 +466,9 @@ async def _come_right(run: Run) -> None:
 def play_story(
     options: Options, config: Config, story: Callable[[Run], Awaitable[None]], reads_singly: bool = False
 ) -> Run:
-    """Run the fleet of `config` until `story` returns, without drawn disruptions and with seconds as the unit of time."""
+    """Run the fleet of `config` until `story` returns, without drawn disruptions and with seconds as the unit
+    of time.
+    """
     clock, runs = VirtualClock(), list[Run]()
 
     async def main() -> None:

@@ -66,7 +66,10 @@ def test_while_one_agent_is_down_the_other_raises_no_alarm():
     ],
 )
 def test_a_clock_that_is_wrong_by_seconds_is_named_and_causes_no_page(wrong_units: float, dated: bool):
-    """If the nodes send the time, only the agent with the wrong clock reports it. Otherwise both report the difference."""
+    """If the nodes send the time, only the agent with the wrong clock reports it.
+
+    Otherwise both report the difference.
+    """
     drawn = options(2, "rollout", hours=0.75)
     runs = simulate_agents(drawn, troubles=Troubles(wrong_s=(wrong_units * drawn.unit_s,), dated=dated))
     assert failures(runs) == []

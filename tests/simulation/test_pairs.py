@@ -1,4 +1,6 @@
-"""Faults of the catalogue, alone, in pairs and in threes, on the simulated chat: each is one incident with its kind, scope and end."""
+"""Faults of the catalogue, alone, in pairs and in threes, on the simulated chat: each is one incident with
+its kind, scope and end.
+"""
 
 from random import Random
 
@@ -46,7 +48,8 @@ def test_a_failure_of_a_whole_shard_is_no_part_of_one_that_begins_with_it_on_ano
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_single_fault_is_one_incident(name: str):
     faults = [place(FAULTS[name], "us-east", "us-east-2")]
-    # With about one seed in six, `swapped` shows no wrong order for the 5 s after which the catalogue resolves an incident.
+    # With about one seed in six, `swapped` shows no wrong order for the 5 s after which the catalogue
+    # resolves an incident.
     played = play(faults, 3 if name == "swapped" else 1, CATALOGUE)
     assert report(faults, played) == ""
     assert played.opened() == 1

@@ -1,4 +1,6 @@
-"""Runs a few seeds of the simulation (`make sim` runs many), and tests that its checks detect wrong results."""
+"""Runs a few seeds of the simulation (`make sim` runs many), and tests that its checks detect wrong
+results.
+"""
 
 import os
 import subprocess
@@ -38,7 +40,9 @@ def test_a_simulated_run_passes_all_checks(seed: int):
 
 
 def digest(seed: int, hash_seed: str) -> str:
-    """Return the digest of a run in a new process, where neither earlier runs nor the hash seed of Python can affect it."""
+    """Return the digest of a run in a new process, where neither earlier runs nor the hash seed of Python can
+    affect it.
+    """
     words = f"from tests.simulation.test_seeds import short; print(short({seed}).digest())"
     done = subprocess.run(
         [sys.executable, "-c", words],
@@ -58,7 +62,7 @@ def test_a_seed_gives_the_same_history_in_every_process():
     assert short(2).digest() != here
 
 
-# --- the checks detect wrong results -----------------------------------------------------------------------------------------------
+# --- the checks detect wrong results ------------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")

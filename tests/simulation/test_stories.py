@@ -1,4 +1,6 @@
-"""Plays known incidents on the chat in memory, where every delivery is recorded, and checks what the fleet reports."""
+"""Plays known incidents on the chat in memory, where every delivery is recorded, and checks what the fleet
+reports.
+"""
 
 import pytest
 import trio

@@ -42,7 +42,9 @@ DEFAULT = Detection()
 SOMEWHERE = End("us-east", "us-1", "good-1")
 T = TypeVar("T")
 Missing = Callable[[Random, int, list[Route]], set[Route]]
-"""Returns the routes that miss their heartbeat in a round, from a random generator, the number of the round and all routes."""
+"""Returns the routes that miss their heartbeat in a round, from a random generator, the number of the round
+and all routes.
+"""
 
 
 def grid(shards: int = 1, senders: int = 3, receivers: int = 3) -> dict[str, list[Route]]:
@@ -76,7 +78,10 @@ def resolved(shard: str, at: float) -> IncidentChanged:
 
 
 def scores(*surprises: float) -> list[float]:
-    """Compute the scores of one stream for five assumed losses, starting from a healthy shard. This is the specification."""
+    """Compute the scores of one stream for five assumed losses, starting from a healthy shard.
+
+    This is the specification.
+    """
     losses = (0.01, 0.05, 0.2, 0.6, 0.98)
     scores = [(1 - q) / q for q in losses]
     for surprise in surprises:
@@ -146,7 +151,9 @@ class Rig:
         self.findings += self.detector.observe(trial)
 
     def ends(self, kind: Kind) -> list[Route]:
-        """Return the routes on which trials of this kind are made: from each canary to itself, or all routes."""
+        """Return the routes on which trials of this kind are made: from each canary to itself, or all
+        routes.
+        """
         match ASPECTS[kind]:
             case Aspect.SEND:
                 return [Route(name, name) for name in sorted({route.sender for route in self.shard_of})]
@@ -177,9 +184,12 @@ class Rig:
         return alarms
 
     def rest(self, rounds: int) -> None:
-        """Add so many rounds in which all heartbeats arrived, as one number, which is how the detector counts them.
+        """Add so many rounds in which all heartbeats arrived, as one number, which is how the detector counts
+        them.
 
-        No heartbeat may be under way. The latencies that the detector would learn from these rounds are left out."""
+        No heartbeat may be under way. The latencies that the detector would learn from these rounds are left
+        out.
+        """
         self.rounds = count(next(self.rounds) + rounds)
         for shard in self.detector._shards.values():
             assert not shard._open
@@ -191,7 +201,9 @@ class Rig:
                     counter.number += rounds
 
     def settle_round(self, missing: set[Route]) -> list[Alarm]:
-        """Play a round with missing heartbeats as `play_round` does, but without single outcomes, so the detector learns no latencies."""
+        """Play a round with missing heartbeats as `play_round` does, but without single outcomes, so the
+        detector learns no latencies.
+        """
         slot, detector = next(self.rounds), self.detector
         due_at = slot * self.heartbeats.period_s
         for name, routes in self.routes.items():
@@ -225,9 +237,11 @@ def healthy_latency_s(random: Random) -> float:
 
 
 class Clockwork:
-    """Plays the routes of a rig along a simulated clock, with a phase for each sender, latencies and deadlines.
+    """Plays the routes of a rig along a simulated clock, with a phase for each sender, latencies and
+    deadlines.
 
-    The detector is advanced whenever it has a deadline."""
+    The detector is advanced whenever it has a deadline.
+    """
 
     def __init__(
         self,
@@ -237,7 +251,10 @@ class Clockwork:
         stop_at: float = inf,
         phases_s: Mapping[str, float] | None = None,
     ) -> None:
-        """Start at `start_at` and send nothing at `stop_at` or later. `phases_s` are the phases by sender; None: drawn at random."""
+        """Start at `start_at` and send nothing at `stop_at` or later.
+
+        `phases_s` are the phases by sender; None: drawn at random.
+        """
         self.rig, self.random, self.stop_at = rig, random, stop_at
         self.lost: Callable[[Route, float], bool] = lambda route, due_at: False
         self.excused: Callable[[Route, float], bool] = lambda route, due_at: False
@@ -290,7 +307,7 @@ class Clockwork:
             self.plan(arrives_at, Live.ARRIVED, route, due_at)
 
 
-# --- faults --------------------------------------------------------------------------------------------------------
+# --- faults -------------------------------------------------------------------------------------------------
 
 
 def independently(share: float) -> Missing:
@@ -332,13 +349,16 @@ def first_node_goes_local(broken_from: float) -> Callable[[Route, float], bool]:
     return lambda route, due_at: due_at >= broken_from and route.sender == "s0-0" and on_other_node(route)
 
 
-# --- measures ------------------------------------------------------------------------------------------------------
+# --- measures -----------------------------------------------------------------------------------------------
 
 
 def false_pages(
     missing: Missing, budget_rounds: int, rounds: int, random: Random, *, skipping: bool = False
 ) -> int:
-    """Return the number of pages in so many rounds. With `skipping`, rounds without a loss are counted and not played."""
+    """Return the number of pages in so many rounds.
+
+    With `skipping`, rounds without a loss are counted and not played.
+    """
     rig = Rig(grid(), detection=Detection(page_budget_s=budget_rounds, suspect_budget_s=budget_rounds / 10))
     routes, pages = list(rig.shard_of), 0
     for _ in range(rounds):

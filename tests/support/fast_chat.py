@@ -1,4 +1,5 @@
-"""A chat server that costs much less CPU time than its clients: enough of Centrifugo's protocol for a fleet of canaries.
+"""A chat server that costs much less CPU time than its clients: enough of Centrifugo's protocol for a fleet
+of canaries.
 
 A publication becomes one frame, which is built once and written to every subscriber. There is one thread, and
 no library between epoll and the frames. `python -m tests.support.fast_chat 127.0.31.1 127.0.31.2 ...` serves
@@ -6,7 +7,8 @@ on PORT of these addresses until standard input ends. With `--certificates FOLDE
 TLS_PORT, with the certificate `FOLDER/ADDRESS.pem`. Over HTTP it also answers:
 
     /published          the number of publications so far
-    /flood?seconds=S    fills every websocket named `canary` for S seconds with heartbeats that no agent has sent
+    /flood?seconds=S    fills every websocket named `canary` for S seconds with heartbeats that no agent has
+                        sent
     /flooded            the number of these so far
 """
 

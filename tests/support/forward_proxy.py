@@ -17,7 +17,8 @@ from tests.support.proving import HANG_S
 class ForwardProxy:
     """A forward proxy for CONNECT and for plain HTTP requests with a whole URL.
 
-    It has addresses of its own for the host names in `hosts`, so that only its clients reach them. `credentials` is the `user:password` that it demands. With `tls` clients connect to it by TLS.
+    It has addresses of its own for the host names in `hosts`, so that only its clients reach them.
+    `credentials` is the `user:password` that it demands. With `tls` clients connect to it by TLS.
     """
 
     def __init__(

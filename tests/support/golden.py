@@ -3,7 +3,8 @@
     assert_golden("briefings", "one build loses messages", text)
 
 compares `text` with the section `=== one build loses messages ===` of tests/golden/briefings.txt.
-After a change of wording, run `make golden` and review the diff. It sets CANARY_RENEW_GOLDEN=1, with which each call stores its text.
+After a change of wording, run `make golden` and review the diff. It sets CANARY_RENEW_GOLDEN=1, with which
+each call stores its text.
 
 A text must be the same in each run: replace ports, paths and times of day first.
 """
@@ -20,7 +21,10 @@ HEADING = re.compile(r"^=== (.+) ===\n", re.MULTILINE)
 
 
 def assert_golden(file: str, section: str, text: str, *, folder: Path = FOLDER) -> None:
-    """Fail unless `text` equals a section of `folder`/`file`.txt. Line ends at the end of the text are ignored."""
+    """Fail unless `text` equals a section of `folder`/`file`.txt.
+
+    Line ends at the end of the text are ignored.
+    """
     __tracebackhide__ = True
     path = folder / f"{file}.txt"
     text = text.rstrip("\n")
@@ -51,7 +55,10 @@ def _sections(content: bytes) -> dict[str, str]:
 
 
 def _store(path: Path, section: str, text: str) -> None:
-    """Replace or add a section. The workers share the file: it is locked, and sorted so that their order does not matter."""
+    """Replace or add a section.
+
+    The workers share the file: it is locked, and sorted so that their order does not matter.
+    """
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

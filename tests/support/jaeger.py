@@ -68,9 +68,10 @@ class Jaeger:
         return httpx.get(url, params=parameters, timeout=HANG_S).raise_for_status().json()["data"] or []
 
     def wait_traces(self, service: str, enough: int = 1, **query: str) -> list[dict]:
-        """Return the traces of a service in Jaeger's JSON. Wait until there are `enough`, because spans arrive with a delay.
+        """Return the traces of a service in Jaeger's JSON.
 
-        `query` has further parameters of `/api/traces`: operation, tags (JSON), limit, start and end (microseconds).
+        Wait until there are `enough`, because spans arrive with a delay. `query` has further parameters of
+        `/api/traces`: operation, tags (JSON), limit, start and end (microseconds).
         """
         give_up_at = time.monotonic() + HANG_S
         traces: list[dict] = []
@@ -89,7 +90,10 @@ def new_jaeger(place: Path) -> Jaeger:
 
 
 def want_binary() -> None:
-    """Skip the test if Jaeger is not installed. With CANARY_BUILD_JAEGER=1, build it instead, which can take minutes."""
+    """Skip the test if Jaeger is not installed.
+
+    With CANARY_BUILD_JAEGER=1, build it instead, which can take minutes.
+    """
     if BINARY.exists():
         return
     if os.environ.get("CANARY_BUILD_JAEGER") != "1":
@@ -117,5 +121,8 @@ def _wait_ready(process: subprocess.Popen[bytes], jaeger: Jaeger) -> None:
 
 
 def _answers(url: str) -> bool:
-    """Return whether a server answers at this URL, with any status. Raises httpx.TransportError if none listens."""
+    """Return whether a server answers at this URL, with any status.
+
+    Raises httpx.TransportError if none listens.
+    """
     return bool(httpx.get(url).status_code)

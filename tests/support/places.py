@@ -33,7 +33,9 @@ class Place(NamedTuple):
 
 
 def one_region_per_node() -> list[Place]:
-    """Return a fleet on 4 shards of 3 nodes, with one sending and receiving client per node: 36 routes, 2 regions."""
+    """Return a fleet on 4 shards of 3 nodes, with one sending and receiving client per node: 36 routes, 2
+    regions.
+    """
     return [
         Place(f"c{shard}{node}", ("us", "eu")[node % 2], f"shard-{shard}", f"n{shard}{node}", True)
         for shard in range(4)
@@ -42,9 +44,9 @@ def one_region_per_node() -> list[Place]:
 
 
 def both_regions_per_node() -> list[Place]:
-    """Return the fleet of the demonstration: 2 shards of 3 nodes, with a client per node in both regions. 36 routes.
+    """Return the fleet of the demonstration: 2 shards of 3 nodes, with a client per node in both regions.
 
-    Only the clients in a shard's own region send.
+    36 routes. Only the clients in a shard's own region send.
     """
     return [
         Place(f"{home}-{node}-{region}", region, home, f"{home}-{node}", region == home)
@@ -80,7 +82,9 @@ def alone(places: Sequence[Place], builds: Callable[[Place], str]) -> dict[Route
 
 
 def rollout(stage: int, shards: Sequence[str] | None = None) -> Callable[[Place], str]:
-    """Return `builds` for a rollout: the first `stage` nodes of these shards (None: of all) run build B, the others A."""
+    """Return `builds` for a rollout: the first `stage` nodes of these shards (None: of all) run build B, the
+    others A.
+    """
     return lambda place: (
         "B" if int(place.node[-1]) < stage and (shards is None or place.shard in shards) else "A"
     )
@@ -102,10 +106,12 @@ def cells(routes: dict[Route, Labels], loss: Loss, heartbeats: int, random: Rand
 
 
 def shaped(routes: dict[Route, Labels], loss: Loss, heartbeats: int, random: Random) -> dict[Labels, Rate]:
-    """Return the counted losses like `cells`, for senders that vary their messages and receivers that renew their sessions.
+    """Return the counted losses like `cells`, for senders that vary their messages and receivers that renew
+    their sessions.
 
-    Each sender alternates between small and large messages, changes between ASCII and Unicode text after every second one, and
-    changes the channel after every fourth. Each of them starts at a random point of this cycle.
+    Each sender alternates between small and large messages, changes between ASCII and Unicode text after
+    every second one, and changes the channel after every fourth. Each of them starts at a random point of
+    this cycle.
     """
     ends = {end for route in routes for end in (route.sender, route.receiver)}
     begins = {end: random.randrange(16) for end in sorted(ends)}
@@ -143,10 +149,16 @@ NEW_BUILD_TO_OTHER_NODE = frozenset({"sender.build=B", "same_node=no"})
 
 
 def own_region_per_node() -> list[Place]:
-    """Return the clients of `both_regions_per_node` that are in the region of their shard. 18 routes, which take half the time."""
+    """Return the clients of `both_regions_per_node` that are in the region of their shard.
+
+    18 routes, which take half the time.
+    """
     return [place for place in both_regions_per_node() if place.sends]
 
 
 def only_shard_us() -> list[Place]:
-    """Return the clients of `own_region_per_node` on the shard `us`. 9 routes, for faults that need no second shard."""
+    """Return the clients of `own_region_per_node` on the shard `us`.
+
+    9 routes, for faults that need no second shard.
+    """
     return own_region_per_node()[:3]

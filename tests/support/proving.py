@@ -24,7 +24,10 @@ from cluster.jetstream import BinaryMissing, find_binary
 ROOT = Path(__file__).parents[2]
 CANARY = Path(sys.executable).parent / "canary"
 HANG_S = 120.0
-"""The bound of every wait for a process. Only a process that hangs takes so long, however busy the machine is."""
+"""The bound of every wait for a process.
+
+Only a process that hangs takes so long, however busy the machine is.
+"""
 READY_WITHIN_S = HANG_S
 TOKEN_START = "eyJ"  # begin of every JWT: `{"` in base64
 
@@ -85,7 +88,10 @@ def canary(
 
 
 def run_cluster(*words: object) -> subprocess.CompletedProcess[str]:
-    """Run `python -m cluster WORDS` in this process and return its result. Not for `up`, which sets limits of its process."""
+    """Run `python -m cluster WORDS` in this process and return its result.
+
+    Not for `up`, which sets limits of its process.
+    """
     with chdir(ROOT):
         done = CliRunner().invoke(
             cluster_cli, [*map(str, words)], catch_exceptions=False, prog_name="python -m cluster"
@@ -94,7 +100,9 @@ def run_cluster(*words: object) -> subprocess.CompletedProcess[str]:
 
 
 def check_said(said: str, secret: str = "") -> None:
-    """Fail if the output of a command contains a traceback, the report of a bug in a part, a token or `secret`."""
+    """Fail if the output of a command contains a traceback, the report of a bug in a part, a token or
+    `secret`.
+    """
     assert "Traceback" not in said, said
     assert "a bug interrupted" not in said, said
     assert TOKEN_START not in said, "the output contains a token"
@@ -111,7 +119,10 @@ def wait_until(condition: Callable[[], Any], within_s: float = HANG_S) -> Any:
 
 
 def stop(process: "subprocess.Popen[Any]", within_s: float = HANG_S) -> None:
-    """End a process with SIGTERM if it still runs. If it does not end in time, kill it and raise TimeoutExpired."""
+    """End a process with SIGTERM if it still runs.
+
+    If it does not end in time, kill it and raise TimeoutExpired.
+    """
     process.terminate()
     try:
         process.wait(within_s)
@@ -121,7 +132,7 @@ def stop(process: "subprocess.Popen[Any]", within_s: float = HANG_S) -> None:
         raise
 
 
-# --- a command in the background ----------------------------------------------------------------------------------------
+# --- a command in the background ----------------------------------------------------------------------------
 
 
 @dataclass(slots=True)
@@ -199,7 +210,7 @@ def canary_running(
             process.wait()
 
 
-# --- a cluster -----------------------------------------------------------------------------------------------------
+# --- a cluster ----------------------------------------------------------------------------------------------
 
 
 @dataclass(slots=True)

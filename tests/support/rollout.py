@@ -1,7 +1,8 @@
-"""Writes the journal of a demonstration fleet during a rollout like that of 9 December 2020: 36 routes, one heartbeat a second.
+"""Writes the journal of a demonstration fleet during a rollout like that of 9 December 2020: 36 routes, one
+heartbeat a second.
 
-The journal has two minutes without a fault, the faulty build `local-fanout` on one node after the other, the rollback to the earlier
-build, and a minute without a fault.
+The journal has two minutes without a fault, the faulty build `local-fanout` on one node after the other, the
+rollback to the earlier build, and a minute without a fault.
 """
 
 from collections.abc import Iterator
@@ -51,7 +52,9 @@ EARLY = (("sender.node", "us-east-1"), ("same_node", "no"))
 
 
 def write_rollout(path: Path, incident_s: int = 1800, begin_wall: float = BEGIN_WALL) -> None:
-    """Write a journal to `path` that begins at `begin_wall`, with an incident that lasts `incident_s` seconds."""
+    """Write a journal to `path` that begins at `begin_wall`, with an incident that lasts `incident_s`
+    seconds.
+    """
     with open_journal(path, "demo", 0.0, trace_view=VIEW) as journal:
         journal.append(list(events(incident_s, begin_wall)))
 

@@ -1,7 +1,10 @@
 """Divides the tests among workers: each gets a whole file at a time, the files that take longest first."""
 
 TOGETHER = ("tests/cluster/", "tests/sdk/")
-"""Folders whose files share clusters, which only one worker can use at a time. Each other file has addresses of its own."""
+"""Folders whose files share clusters, which only one worker can use at a time.
+
+Each other file has addresses of its own.
+"""
 
 FIRST = (
     "tests/cluster/",
@@ -31,7 +34,10 @@ FIRST = (
     "tests/servers/test_matrix_as_installed.py",
     "tests/servers/test_xmpp.py",
 )
-"""The files that take longest, in the order in which they begin. So no worker is left alone with one of them at the end."""
+"""The files that take longest, in the order in which they begin.
+
+So no worker is left alone with one of them at the end.
+"""
 
 
 def share_of(nodeid: str) -> str:

@@ -1,4 +1,7 @@
-"""Runs a whole fleet against a chat in memory, in virtual time. Minutes pass in a second, and one seed repeats a run exactly."""
+"""Runs a whole fleet against a chat in memory, in virtual time.
+
+Minutes pass in a second, and one seed repeats a run exactly.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
@@ -50,9 +53,10 @@ def demo_config(**detection: float) -> Config:
 
 
 def one_shard(renew_s: float | None = None) -> Config:
-    """Return the demo configuration with one shard and its own region. Sessions are renewed every `renew_s` seconds.
+    """Return the demo configuration with one shard and its own region.
 
-    A run takes half the time of one with `own_regions`."""
+    Sessions are renewed every `renew_s` seconds. A run takes half the time of one with `own_regions`.
+    """
     config = demo_config()
     return replace(
         config,
@@ -66,14 +70,19 @@ def one_shard(renew_s: float | None = None) -> Config:
 
 
 def two_nodes(renew_s: float | None = None) -> Config:
-    """Return `one_shard` without its third node: four routes instead of nine, for tests that need not locate a fault."""
+    """Return `one_shard` without its third node: four routes instead of nine, for tests that need not locate
+    a fault.
+    """
     config = one_shard(renew_s)
     (shard,) = config.shards
     return replace(config, shards=(replace(shard, entries=shard.entries[:2]),))
 
 
 def own_regions(**detection: float) -> Config:
-    """Return the demo configuration without canaries in the region of the other shard. This halves the routes and the time of a run."""
+    """Return the demo configuration without canaries in the region of the other shard.
+
+    This halves the routes and the time of a run.
+    """
     config = demo_config(**detection)
     return replace(
         config, regions=tuple(replace(region, watches=(region.name,)) for region in config.regions)
@@ -124,7 +133,9 @@ class Simulation:
         return {verdict: found.count(verdict) for verdict in Verdict if verdict in found}
 
     def disagreements(self) -> list[tuple[str, str, Verdict, bool]]:
-        """Return each verdict that contradicts the network: message, receiver, verdict, whether the message was written to the socket."""
+        """Return each verdict that contradicts the network: message, receiver, verdict, whether the message
+        was written to the socket.
+        """
         handed: dict[tuple[str, str], bool] = {}
         for one in self.network.deliveries:  # a canary that renews its session has two sockets for a moment
             handed[one.message, one.user] = handed.get((one.message, one.user), False) or one.handed
@@ -139,7 +150,9 @@ class Simulation:
 def _contradicts(verdict: Verdict, handed: bool) -> bool:
     """Decide whether a verdict contradicts the delivery.
 
-    A withheld message must be undelivered and any other must not, unless the session ended or the agent itself was at fault."""
+    A withheld message must be undelivered and any other must not, unless the session ended or the agent
+    itself was at fault.
+    """
     if verdict in (Verdict.DETACHED, Verdict.VOID):
         return False
     return handed is (verdict is Verdict.UNDELIVERED)
@@ -156,11 +169,12 @@ def simulate(
     network: type[MemoryNetwork] = MemoryNetwork,
     beats: int | None = None,
 ) -> Simulation:
-    """Run the fleet of `config` against a healthy network until `timeline` returns, then wait until all heartbeats are settled.
+    """Run the fleet of `config` against a healthy network until `timeline` returns, then wait until all
+    heartbeats are settled.
 
     By default there is one shard, with canaries in its own region alone.
-    `resume` is the number of heartbeats that an earlier run left unsettled. They were never stored. With `beats`, the run
-    ends after this number of heartbeats of each sender.
+    `resume` is the number of heartbeats that an earlier run left unsettled. They were never stored. With
+    `beats`, the run ends after this number of heartbeats of each sender.
     """
     clock = MockClock(autojump_threshold=0)
     return trio.run(
@@ -201,8 +215,8 @@ async def fleet_on(
 ) -> None:
     """Run the fleet of `config` on a network until it ends. With `regions`, only their canaries run.
 
-    `instance` is the name of the agent if its regions have several. `failed` are heartbeats that failed shortly before, and
-    `carried` the incidents that an earlier run left open."""
+    `instance` is the name of the agent if its regions have several. `failed` are heartbeats that failed
+    shortly before, and `carried` the incidents that an earlier run left open."""
     random = Random(seed)
     plan = make_plan(config, random, regions, instance=instance)
     config = plan.config

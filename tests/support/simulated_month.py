@@ -1,6 +1,8 @@
-"""Writes the hourly sums of November 2026 with known outages, as an agent with a heartbeat a second would have stored them.
+"""Writes the hourly sums of November 2026 with known outages, as an agent with a heartbeat a second would
+have stored them.
 
-Times are ranges of seconds since the begin of the month. Heartbeats for a whole month would take an hour to write.
+Times are ranges of seconds since the begin of the month. Heartbeats for a whole month would take an hour to
+write.
 """
 
 import sqlite3

@@ -101,12 +101,14 @@ SAMPLES = (
     name = {period = "1s", deadline = "1s", pages = true}
     """,
 )
-"""Configuration files from which the reader finds every key. They need only contain what is below a name that the user chooses,
-and keys that are read only if present. Every chosen name is `name`."""
+"""Configuration files from which the reader finds every key. They need only contain what is below a name that
+the user chooses, and keys that are read only if present. Every chosen name is `name`.
+"""
 
 FIELDS = {"nodes": "entries", "from": "seen_from", "size_max": "bytes_max", "channels": "channel_count"}
-"""Keys whose field in the records has another name. By rule, the field of a duration ends in `_s`, and that of a secret has no `_env` or
-`_file`."""
+"""Keys whose field in the records has another name. By rule, the field of a duration ends in `_s`, and that
+of a secret has no `_env` or `_file`.
+"""
 
 WORDS = {
     "shards.NAME.period": (
@@ -184,7 +186,10 @@ DEFAULTS = {
 
 
 def _keys(samples: Iterable[str]) -> dict[str, canary.config.Key]:
-    """Return the keys of the tables in `samples`, and those of every driver, by path. Raises SystemExit if one is missing."""
+    """Return the keys of the tables in `samples`, and those of every driver, by path.
+
+    Raises SystemExit if one is missing.
+    """
     keys: dict[str, canary.config.Key] = {}
     shards = [f'[shards.name]\nsecret_env = "A"\nurl = "http://a"\ndriver = "{name}"' for name in FIXED]
     for sample in (*samples, *shards):

@@ -49,12 +49,16 @@ def ack(name: str | None, duration_s: float | None, note: str, journal: Path) ->
     click.echo(_line(chosen))
     click.echo(acknowledgement_text(acknowledgement))
     click.echo(
-        "No update or reminder is sent unless it gets worse. A failure elsewhere pages again. Its end is sent."
+        "No update or reminder is sent unless it gets worse. A failure elsewhere pages again. "
+        "Its end is sent."
     )
 
 
 def _chosen(incidents: Sequence[NamedIncident], name: str | None, journal: Path) -> NamedIncident:
-    """Return the incident with the id `name`, or the only one. Otherwise exit with an error that lists those that are open."""
+    """Return the incident with the id `name`, or the only one.
+
+    Otherwise exit with an error that lists those that are open.
+    """
     if not incidents:
         exit_with(full_disk_warning([journal]) or f"{journal}: no incident is open")
     # Two agents may have given one id to different incidents. The first id of each is unique.
@@ -71,7 +75,10 @@ def _chosen(incidents: Sequence[NamedIncident], name: str | None, journal: Path)
 
 
 def _line(named: NamedIncident) -> str:
-    return f"{one_line(named.ids[0])}  {one_line(briefing(named.incident).headline if named.incident else named.summary)}"
+    return (
+        f"{one_line(named.ids[0])}  "
+        f"{one_line(briefing(named.incident).headline if named.incident else named.summary)}"
+    )
 
 
 def _account() -> str:

@@ -112,7 +112,10 @@ def _allow_agents_logins(plan: Plan) -> None:
 def _require_compatible(
     of_single_check: Mapping[str, object], as_json: bool, watch: bool, frames: bool, trial: bool
 ) -> None:
-    """Raise click.UsageError if two options exclude each other. `of_single_check` has the values of options by name."""
+    """Raise click.UsageError if two options exclude each other.
+
+    `of_single_check` has the values of options by name.
+    """
     given = [option for option, value in of_single_check.items() if value]
     if "--quiet" in given and as_json:
         raise click.UsageError("use --quiet or --json, not both")
@@ -135,7 +138,10 @@ class _ErrorsHandler(logging.Handler):
 
 @contextmanager
 def _printing_frames(plan: Plan) -> Iterator[None]:
-    """Print the log of frames to standard error during a `with` block. Raises click.UsageError if no driver writes it."""
+    """Print the log of frames to standard error during a `with` block.
+
+    Raises click.UsageError if no driver writes it.
+    """
     if not any(shard.driver.logs_frames for shard in plan.config.shards):
         raise click.UsageError("--frames applies only to a chat that the configuration describes")
     handler = _ErrorsHandler()
@@ -153,7 +159,8 @@ def _check_once(
 ) -> Summary:
     """Run the spot check once, print its summary, and return it.
 
-    Without `journal`, a temporary one is used. `quiet` prints no progress, and no summary if the chat is healthy.
+    Without `journal`, a temporary one is used. `quiet` prints no progress, and no summary if the chat is
+    healthy.
     """
 
     async def show(channel: AsyncIterable[Event]) -> None:

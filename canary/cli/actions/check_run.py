@@ -26,7 +26,10 @@ from canary.outputs.traces.process import DRAIN_S, TraceExport, export_rest
 
 @dataclass(frozen=True, slots=True)
 class CommandCheck(spot_check.SpotCheck):
-    """The spot check of `canary check`, which a signal can end and which exports traces. Call `run` for each check."""
+    """The spot check of `canary check`, which a signal can end and which exports traces.
+
+    Call `run` for each check.
+    """
 
     export_s: float = DRAIN_S
     """How long the export of traces may take after the check."""
@@ -36,7 +39,8 @@ class CommandCheck(spot_check.SpotCheck):
     async def run(self, journal: CommandJournal, views: Sequence[View] = ()) -> tuple[Summary, float]:
         """Run the check, and return its summary and its duration in seconds.
 
-        After Ctrl-C or SIGTERM, the summary contains the results up to then. `views` get all events while the check runs.
+        After Ctrl-C or SIGTERM, the summary contains the results up to then. `views` get all events while the
+        check runs.
         """
         began_at = trio.current_time()
         events: list[Event] = []
@@ -56,8 +60,8 @@ class CommandCheck(spot_check.SpotCheck):
         return summary, round(trio.current_time() - began_at, 3)
 
     async def _has_exported(self, journal: CommandJournal, summary: Summary, said: list[str]) -> bool:
-        # Returns False if the collector does not have the traces of the examples. The journal file is then kept, because it
-        # is the only record of them.
+        # Returns False if the collector does not have the traces of the examples. The journal file is then
+        # kept, because it is the only record of them.
         is_exported = False
         if not summary.interrupted and summary.health is not Health.SLOW:  # only failures are all exported
             # After Ctrl-C the result is complete, and the user does not want to wait for the collector.

@@ -26,14 +26,17 @@ from canary.outputs.console.terminal import TextConsole, WrappedText
 from canary.outputs.text import clock_text, json_text
 
 PAUSE_S = 5.0
-"""Time between two checks. Each one opens its sessions anew, and a chat may limit how often a user connects."""
+"""Time between two checks.
+
+Each one opens its sessions anew, and a chat may limit how often a user connects.
+"""
 
 
 async def watch_checks(check: CommandCheck, as_json: bool) -> Health | None:
     """Repeat the check until Ctrl-C or SIGTERM, and return the worst result, or None if no check was complete.
 
-    A terminal shows one table, in which new results replace the old ones. Otherwise each result is printed as a line of text,
-    or of JSON with `as_json`.
+    A terminal shows one table, in which new results replace the old ones. Otherwise each result is printed as
+    a line of text, or of JSON with `as_json`.
     """
     is_live = can_redraw() and sys.stderr.isatty() and not as_json
     watch = _Watch(check, is_live)

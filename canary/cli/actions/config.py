@@ -110,7 +110,10 @@ def _watched(plan: Plan) -> list[Shard]:
 
 
 def _warnings(plan: Plan) -> list[str]:
-    """Return what the operator should change or know. Raises UserError if the agent cannot listen on its address."""
+    """Return what the operator should change or know.
+
+    Raises UserError if the agent cannot listen on its address.
+    """
     warnings = [
         "" if plan.config.alerts.destinations else NO_DESTINATION,
         *pitfall_warnings(plan, plan.config.metrics.listen),
@@ -126,9 +129,9 @@ def _warnings(plan: Plan) -> list[str]:
 
 
 def _further_agents(plan: Plan, regions: tuple[str, ...]) -> list[Plan]:
-    """Return the plans of the agents that run beside the first one in these regions. Empty `regions` mean all.
+    """Return the plans of the agents that run beside the first one in these regions.
 
-    The result is empty if `plan` is not that of the first agent.
+    Empty `regions` mean all. The result is empty if `plan` is not that of the first agent.
     """
     having: dict[str, list[str]] = {}
     for region in plan.config.regions if not plan.instance else ():

@@ -38,7 +38,10 @@ def details(
     ways: Mapping[str, Mapping[str, str]],
     created: Iterable[Footprint] = (),
 ) -> Iterator[RenderableType]:
-    """Yield the tables and paragraphs. `further` are the plans of the agents that run beside that of `plan` in `regions`."""
+    """Yield the tables and paragraphs.
+
+    `further` are the plans of the agents that run beside that of `plan` in `regions`.
+    """
     yield FittedTable(_plan_table(plan))
     yield from _remote_lines(plan)
     yield from application_lines(plan)
@@ -60,7 +63,10 @@ def details(
     yield ""
     yield _conditions_text(plan)
     if targets := plan.config.agent.control:
-        yield f"A silence of all shards counts as their failure only while {' or '.join(targets)} can be reached."
+        yield (
+            f"A silence of all shards counts as their failure only while {' or '.join(targets)} "
+            "can be reached."
+        )
     yield _journal_text(plan)
     yield _ways_text(ways)
     now = time.time()
@@ -87,7 +93,10 @@ def _journal_text(plan: Plan) -> str:
     seconds = kept_s(plan)
     limit = "keep" if seconds == plan.config.journal.keep_s else "size_max"
     kept = f"{seconds / 86400:.1f} days" if seconds >= 86400 else duration_text(seconds)
-    return f"The journal keeps single heartbeats for about {kept} (`[journal] {limit}`), and their sums for 13 months."
+    return (
+        f"The journal keeps single heartbeats for about {kept} (`[journal] {limit}`), "
+        "and their sums for 13 months."
+    )
 
 
 def _ways_text(ways: Mapping[str, Mapping[str, str]]) -> str:
@@ -212,12 +221,13 @@ def _conditions_text(plan: Plan) -> str:
     return (
         f"These times include half a period of {period_text(plan)} until the next heartbeat is due "
         "and, for PAGE, the pause "
-        f"allowance of {heartbeat.pause_allowance_s:g} s. A message that has not arrived by the end of the pause allowance "
-        f"{then}.\n"
-        f"False alarms of the whole fleet: on average at most one PAGE in {_span(detection.page_budget_s)} and one SUSPECT in "
-        f"{_span(detection.suspect_budget_s)}. This is proved, however the routes depend on each other, for routes that lose at "
-        f"most {tolerated} and, for PAGE, pause no longer than allowed. If a shard is seen to lose more while it is healthy, "
-        f"three times that loss is tolerated, and detection takes longer there."
+        f"allowance of {heartbeat.pause_allowance_s:g} s. "
+        f"A message that has not arrived by the end of the pause allowance {then}.\n"
+        f"False alarms of the whole fleet: on average at most one PAGE in {_span(detection.page_budget_s)} "
+        f"and one SUSPECT in {_span(detection.suspect_budget_s)}. This is proved, however the routes depend "
+        f"on each other, for routes that lose at most {tolerated} and, for PAGE, pause no longer than "
+        "allowed. If a shard is seen to lose more while it is healthy, three times that loss is tolerated, "
+        "and detection takes longer there."
     )
 
 

@@ -33,7 +33,10 @@ def screen(
     promised: Sequence[Promise],
     warnings: Sequence[str],
 ) -> Iterator[RenderableType]:
-    """Yield the parts of the screen. `further` are the plans of the agents that run beside that of `plan`; `usage` includes theirs."""
+    """Yield the parts of the screen.
+
+    `further` are the plans of the agents that run beside that of `plan`; `usage` includes theirs.
+    """
     config = plan.config
     names = [f"fleet {config.fleet}"] if config.fleet != DEFAULT_FLEET else []
     names += [f"agent {plan.instance}"] if plan.instance else []

@@ -49,7 +49,10 @@ def extra_line(plan: Plan) -> str:
         if load.senders
     ]
     times = min(1 + max(budgets_s) * (1 - RESERVE + 600 / REFILL_S) / 600, peak)
-    return f"In an outage: at most {ceil(10 * times) / 10:g} times the heartbeats in 10 min, briefly {peak} times."
+    return (
+        f"In an outage: at most {ceil(10 * times) / 10:g} times the heartbeats in 10 min, "
+        f"briefly {peak} times."
+    )
 
 
 def extra_budget_lines(plan: Plan) -> Iterator[str]:
@@ -61,8 +64,8 @@ def extra_budget_lines(plan: Plan) -> Iterator[str]:
         shards.setdefault(text, []).append(load.shard)
     for text, names in shards.items():
         yield (
-            f"Budget of extra traffic for {first_names_text(names, 3)}: {text}, refilled in {REFILL_S / 60:g} min. "
-            "`extra_traffic = false` in [heartbeat] switches it off."
+            f"Budget of extra traffic for {first_names_text(names, 3)}: {text}, "
+            f"refilled in {REFILL_S / 60:g} min. `extra_traffic = false` in [heartbeat] switches it off."
         )
 
 
@@ -74,7 +77,10 @@ def is_hosted(shard: Shard) -> bool:
 
 
 def included_calls(shard: Shard) -> float:
-    """Return the calls in a month that the smallest plan of the shard's provider includes. Infinite if there is no such plan."""
+    """Return the calls in a month that the smallest plan of the shard's provider includes.
+
+    Infinite if there is no such plan.
+    """
     return shard.driver.limits.calls_per_month if is_hosted(shard) else inf
 
 
@@ -111,7 +117,10 @@ def budget_lines(config: Config) -> Iterator[str]:
             remedy = f"With {periods_text(periods, _tables_to_slow(application_config, periods))} they fit."
         else:
             remedy = "No period is long enough."
-        yield f"The fleet makes about {millions(calls)} calls a month; the smallest plan includes {millions(included)}. {remedy}"
+        yield (
+            f"The fleet makes about {millions(calls)} calls a month; "
+            f"the smallest plan includes {millions(included)}. {remedy}"
+        )
 
 
 def _tables_to_slow(config: Config, periods: Periods) -> list[str]:

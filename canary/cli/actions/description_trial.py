@@ -72,7 +72,10 @@ def _missing_keys(shard: Shard, text: str, folder: Path, regions: tuple[str, ...
 
 
 def with_keys(text: str, shard: str, keys: Sequence[DraftKey]) -> str:
-    """Return a configuration with these keys of a shard. In a list of steps, a key belongs to the last one."""
+    """Return a configuration with these keys of a shard.
+
+    In a list of steps, a key belongs to the last one.
+    """
     document = tomllib.loads(text)
     document.pop("maintenance", None)  # it may have TOML's dates, and a trial does not need it
     for key in keys:

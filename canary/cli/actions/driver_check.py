@@ -106,11 +106,14 @@ DUTIES = {name_of(check): duty_of(check) for check in (*CHECKS, *PROBE_CHECKS)} 
 """Check name -> the duty that it tests, as a sentence."""
 
 
-# --- the shard -----------------------------------------------------------------------------------------------------
+# --- the shard ----------------------------------------------------------------------------------------------
 
 
 def _shard_from_file(config_path: str, name: str | None) -> tuple[Config, Shard]:
-    """Return a configuration and its shard `name`, or its only shard if `name` is None. Otherwise print an error and exit."""
+    """Return a configuration and its shard `name`, or its only shard if `name` is None.
+
+    Otherwise print an error and exit.
+    """
     with exit_on_error(config_path):
         config = load_config(config_path)
         shards = {shard.name: shard for shard in config.shards}
@@ -125,9 +128,9 @@ def _shard_from_file(config_path: str, name: str | None) -> tuple[Config, Shard]
 def _shard_from_options(
     urls: Sequence[str], driver: str, secret: dict[str, str | None], settings: Sequence[str]
 ) -> tuple[Config, Shard]:
-    # `urls` are the addresses of the chat server, and `settings` are further keys as KEY=VALUE. Error messages name the
-    # options.
-    # The options are written as a configuration file and parsed as one, so that the same rules apply.
+    # `urls` are the addresses of the chat server, and `settings` are further keys as KEY=VALUE. Error
+    # messages name the options. The options are written as a configuration file and parsed as one, so that
+    # the same rules apply.
     keys = {"driver": driver, **{key: value for key, value in secret.items() if value}}
     keys |= parse_settings(settings, (*NOT_SETTINGS, "channel"))
     nodes = [split_node(text, number) for number, text in enumerate(urls, 1)]
@@ -149,7 +152,7 @@ def _shard_from_options(
     return config, replace(shard, entries=entries)
 
 
-# --- the run -------------------------------------------------------------------------------------------------------
+# --- the run ------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,7 +222,7 @@ def _progress(quiet: bool) -> Iterator[Callable[[str], None]]:
         yield say
 
 
-# --- the answer ----------------------------------------------------------------------------------------------------
+# --- the answer ---------------------------------------------------------------------------------------------
 
 STYLES = {Standing.PASSED: "green", Standing.FAILED: "bold red", Standing.UNSHOWN: "dim"}
 

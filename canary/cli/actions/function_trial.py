@@ -45,8 +45,8 @@ def initial_obstacle(config: Config, shard: Shard, name: str) -> str:
 def trial_suffix(path: Path) -> str:
     """Return the end of the names of the users and channels with which the functions are tried for a new file.
 
-    They are not those of `canary check`, whose rate limits must be left for the first check, nor those of a trial for another file,
-    which may run at the same time.
+    They are not those of `canary check`, whose rate limits must be left for the first check, nor those of a
+    trial for another file, which may run at the same time.
     """
     place = f"{gethostname()} {path.absolute()}".encode(errors="replace")
     return f"-i{blake2b(place, digest_size=2).hexdigest()}"
@@ -71,8 +71,8 @@ async def probe_once(
 ) -> list[CheckedFunction]:
     """Probe these functions through each entry of `shard` as a spot check does, with users and channels that end with `suffix`.
 
-    An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit, no function is judged.
-    `say` gets the agent's own problems, such as a bug in the driver.
+    An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit,
+    no function is judged. `say` gets the agent's own problems, such as a bug in the driver.
     """
     # Here because it loads the agent, and `canary config` needs only the plan.
     from canary.api.spot_check import SpotCheck, without_used_listener

@@ -1,4 +1,7 @@
-"""`canary gate`: decides during a rollout whether a new build delivers as well as the old. The exit code is the decision."""
+"""`canary gate`: decides during a rollout whether a new build delivers as well as the old.
+
+The exit code is the decision.
+"""
 
 import sys
 from collections.abc import AsyncIterable, Callable, Iterator
@@ -35,14 +38,21 @@ CANDIDATE_SEEN_WITHIN_S = 10.0
 """After this time without a node that runs the candidate, the gate prints a warning and continues."""
 
 EVIDENCE_WAIT_S = 3.0
-"""The gate decides before the deadline of the messages that are missing. If the user has named a journal, the gate waits this long at
-most for the result of one, so that its trace can be shown. Otherwise it ends at once, because a faulty build stays in use meanwhile."""
+"""The gate decides before the deadline of the messages that are missing. If the user has named a journal, the
+gate waits this long at most for the result of one, so that its trace can be shown. Otherwise it ends at once,
+because a faulty build stays in use meanwhile.
+"""
 
 FIRST_RENEWAL_S = 20.0
-"""Every session is renewed within this time, so that a build which stops accepting new ones shows before it can be promoted."""
+"""Every session is renewed within this time, so that a build which stops accepting new ones shows before it
+can be promoted.
+"""
 
 EXCLUDED_TO_TOLERATED_MIN = 5.0
-"""Minimum ratio of --exclude-loss to the tolerated loss. To distinguish losses that are closer takes hours."""
+"""Minimum ratio of --exclude-loss to the tolerated loss.
+
+To distinguish losses that are closer takes hours.
+"""
 
 
 def gate(
@@ -106,7 +116,10 @@ def gate(
 
 @dataclass(slots=True)
 class _CandidateWarning:
-    """Warns once if no node has reported the build `candidate` by the monotonic time `due_at`. It is then probably misspelt."""
+    """Warns once if no node has reported the build `candidate` by the monotonic time `due_at`.
+
+    It is then probably misspelt.
+    """
 
     candidate: str
     due_at: float
@@ -178,8 +191,8 @@ def _gate_config(
 ) -> Config:
     """Return a copy of `config` whose canaries have their own users and channels, so that they do not disturb running agents.
 
-    Empty `shards` and `only` mean all. Raises ConfigError as `gate_fleet` does, and if `excluded_loss` is less than five times the
-    configured `tolerated_loss`.
+    Empty `shards` and `only` mean all. Raises ConfigError as `gate_fleet` does, and if `excluded_loss` is
+    less than five times the configured `tolerated_loss`.
     """
     tolerated = config.detection.tolerated_loss
     least = EXCLUDED_TO_TOLERATED_MIN * tolerated
@@ -197,8 +210,8 @@ async def _judge(
 ) -> tuple[Decision, float]:
     """Send heartbeats until `judge` decides, and return the decision and the seconds that it took.
 
-    The decision is INCONCLUSIVE after `timeout_s`. Heartbeats that are still open at the decision are ignored, because they can
-    no longer change it. `quiet` shows no progress.
+    The decision is INCONCLUSIVE after `timeout_s`. Heartbeats that are still open at the decision are
+    ignored, because they can no longer change it. `quiet` shows no progress.
     """
     began_at = trio.current_time()
     warning = _CandidateWarning(judge.candidate, began_at + CANDIDATE_SEEN_WITHIN_S, judge.unreached_text)

@@ -138,7 +138,10 @@ def _check_usage(
 
 
 def _find(records: JournalRecords, journals: Sequence[Path], name: str) -> Incident:
-    """Return the incident with the id `name`. If there is none, exit with an error that lists the latest ids."""
+    """Return the incident with the id `name`.
+
+    If there is none, exit with an error that lists the latest ids.
+    """
     try:
         return find_incident(records, IncidentId(name))
     except NothingToReport as error:

@@ -135,9 +135,10 @@ def _write_files(chat: Chat, text: str, path: Path) -> None:
 
 
 def _recognised(chat: Chat, offline: bool) -> Chat:
-    """Add the driver and the settings that the greeting of the chat's first address shows. Raises DriverError.
+    """Add the driver and the settings that the greeting of the chat's first address shows.
 
-    Only drivers with a `Guide` are tried, and none if the settings, such as an API key, are those of another driver.
+    Raises DriverError. Only drivers with a `Guide` are tried, and none if the settings, such as an API key,
+    are those of another driver.
     """
     url, drivers = split_node(chat.urls[0], 1)[1].rstrip("/"), Drivers()
     if offline or not is_url(url) or (chat.settings and not chat.driver):
@@ -157,8 +158,8 @@ def _recognised(chat: Chat, offline: bool) -> Chat:
 def _tried(chat: Chat, folder: Path, offline: bool, functions: Sequence[str]) -> tuple[Chat, Config]:
     """Return `chat` with the driver's default settings added, and its configuration with these functions.
 
-    Paths in it are relative to `folder`. Unless `offline`, the connection is tried; if that fails, print the reason and
-    exit.
+    Paths in it are relative to `folder`. Unless `offline`, the connection is tried; if that fails, print the
+    reason and exit.
     """
     with exit_on_error():
         initial = {
@@ -176,7 +177,10 @@ def _tried(chat: Chat, folder: Path, offline: bool, functions: Sequence[str]) ->
 
 
 def _chosen(config: Config, path: Path, given: Sequence[str], may_try: bool) -> Choice:
-    """Return the functions to list, and print why the others are left out. Without `given` ones, they are tried if `may_try`."""
+    """Return the functions to list, and print why the others are left out.
+
+    Without `given` ones, they are tried if `may_try`.
+    """
     if given or not may_try or not config.shards[0].driver.functions:
         return untried(config, given)
     say("Trying the functions of the chat ...")
@@ -275,8 +279,8 @@ def _is_healthy(plan: Plan) -> bool:
 async def connect(config: Config, network: Network) -> None:
     """Create the users and channels of `canary check`, and open and close a session at each address of the chat.
 
-    Raises DriverError if the chat refuses or does not answer, and ConfigError if the configuration would exceed one of its
-    limits.
+    Raises DriverError if the chat refuses or does not answer, and ConfigError if the configuration would
+    exceed one of its limits.
     """
     plan = make_plan(spot_check(config), Random())
     failed = await try_shard(plan, plan.config.shards[0].name, network, CONNECT_S)
@@ -284,7 +288,7 @@ async def connect(config: Config, network: Network) -> None:
         raise next(iter(failed.values()))
 
 
-# --- files ---------------------------------------------------------------------------------------------------------
+# --- files --------------------------------------------------------------------------------------------------
 
 
 def _require_new(path: Path) -> None:
@@ -298,7 +302,10 @@ def _require_new(path: Path) -> None:
 
 
 def _write_new(path: Path, text: str, mode: int) -> None:
-    """Write `text` to a new file with the permissions `mode`. If that fails or the file exists, print why and exit."""
+    """Write `text` to a new file with the permissions `mode`.
+
+    If that fails or the file exists, print why and exit.
+    """
     try:
         data = text.encode()
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

@@ -14,13 +14,17 @@ from canary.plan import Plan, make_plan
 from canary.usage import periods_within, usage_of
 
 PLAN_SHARE = 0.95
-"""The share of a provider's plan that the estimate may use. The rest is for what it leaves out: clean-up, checks and failures."""
+"""The share of a provider's plan that the estimate may use.
+
+The rest is for what it leaves out: clean-up, checks and failures.
+"""
 
 
 def fitted_text(chat: Chat, lines: Sequence[str], folder: Path, calls_max: int | None) -> str:
     """Return the configuration with these further lines, and with periods that keep a budget of calls in a month.
 
-    Without `calls_max`, the budget is the smallest plan of the chat's provider, if it has one. Exits if `calls_max` is too few.
+    Without `calls_max`, the budget is the smallest plan of the chat's provider, if it has one. Exits if
+    `calls_max` is too few.
     """
     usual_text = configuration_text(chat, lines)
     with exit_on_error():
@@ -31,8 +35,8 @@ def fitted_text(chat: Chat, lines: Sequence[str], folder: Path, calls_max: int |
         periods = periods_within(config, calls_max or int(PLAN_SHARE * included))
         if calls_max and periods.calls > calls_max:
             exit_with(
-                f"--calls {calls_max} is too few: with {periods_text(periods)} the fleet still makes {periods.calls:,} calls a month; "
-                "allow more, or give fewer nodes or --functions"
+                f"--calls {calls_max} is too few: with {periods_text(periods)} the fleet still makes "
+                f"{periods.calls:,} calls a month; allow more, or give fewer nodes or --functions"
             )
         text = configuration_text(chat, lines, periods)
         usual_plan = make_plan(config, Random(0))
@@ -58,4 +62,7 @@ def _price_lines(fitted: Plan, usual: Plan) -> Iterator[str]:
         if delay != usual_times[failure]:
             yield f"  {failure:<{width}}  {delay}, not {usual_times[failure]}"
     (usage,) = usage_of([usual])
-    yield f"For the shorter times, run `canary init` with `--calls {ceil(usage.calls / 1e5) * 100_000}` instead."
+    yield (
+        "For the shorter times, run `canary init` with `--calls "
+        f"{ceil(usage.calls / 1e5) * 100_000}` instead."
+    )

@@ -14,10 +14,16 @@ from canary.judge.spotcheck.functions import CheckedFunction
 from canary.outputs.text import one_line
 
 ATTEMPTS = 3
-"""How often a function is tried at most, each time through another node. A busy machine or one broken node must not drop it."""
+"""How often a function is tried at most, each time through another node.
+
+A busy machine or one broken node must not drop it.
+"""
 
 ATTEMPTS_USED = {FunctionState.UNJUDGED: 1, FunctionState.FAILED: 2}
-"""A failure counts twice, because it takes a whole deadline. After any other result there is no further attempt."""
+"""A failure counts twice, because it takes a whole deadline.
+
+After any other result there is no further attempt.
+"""
 
 NOT_TRIED = "not tried"
 

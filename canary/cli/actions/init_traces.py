@@ -18,7 +18,10 @@ def require_collector(url: str, offline: bool) -> None:
 
 
 def ask_for_collector(offline: bool) -> str:
-    """Return the address of a collector that works, or an empty string. Asks only on a terminal, and if the environment names none."""
+    """Return the address of a collector that works, or an empty string.
+
+    Asks only on a terminal, and if the environment names none.
+    """
     if not sys.stdin.isatty() or os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):
         return ""
     while True:

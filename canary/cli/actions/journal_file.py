@@ -24,8 +24,8 @@ class CommandJournal:
 def journal_at(path: Path | None, command: str) -> Iterator[CommandJournal]:
     """Yield the journal for one run of `command`, which is `check` or `gate`.
 
-    Without `path` it is in a temporary directory, which is deleted after the block unless the block sets `is_kept`. Raises
-    JournalError if `path` exists, or if the directory cannot be created.
+    Without `path` it is in a temporary directory, which is deleted after the block unless the block sets
+    `is_kept`. Raises JournalError if `path` exists, or if the directory cannot be created.
     """
     if path is not None:
         yield CommandJournal(require_new(path, command), is_kept=True)

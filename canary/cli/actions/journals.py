@@ -23,8 +23,8 @@ INCOMPLETE = 3
 def read_journals(paths: Sequence[Path], read: Callable[[JournalRecords], T]) -> tuple[T, int]:
     """Call `read` with the journals at `paths` as one, and return its result and the command's exit code.
 
-    A journal that cannot be read is named on standard error, and `read` is called again without it; the exit code is then 3
-    (INCOMPLETE) instead of 0. If none can be read, the command exits with code 2.
+    A journal that cannot be read is named on standard error, and `read` is called again without it; the exit
+    code is then 3 (INCOMPLETE) instead of 0. If none can be read, the command exits with code 2.
     """
     left, code = list(dict.fromkeys(paths)), 0
     with exit_on_error():

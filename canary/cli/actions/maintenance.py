@@ -57,8 +57,8 @@ def start(
     click.echo(window_text(window, begin_wall is None))
     if not is_seen:
         say(
-            f"canary: no running agent has confirmed this within {CONFIRMED_WITHIN_S:.0f} s; it applies as soon as "
-            f"`canary run` uses the journal {journal}"
+            f"canary: no running agent has confirmed this within {CONFIRMED_WITHIN_S:.0f} s; "
+            f"it applies as soon as `canary run` uses the journal {journal}"
         )
 
 
@@ -84,7 +84,10 @@ def end(ids: tuple[str, ...], journal: Path) -> None:
 
 
 def _wait_for_peers(follower: Follower, windows: list[MaintenanceWindow]) -> None:
-    """Return when the peers that answer have these windows, so that the agent may be stopped. Report the other peers."""
+    """Return when the peers that answer have these windows, so that the agent may be stopped.
+
+    Report the other peers.
+    """
     began_at = time.monotonic()
     while (sharing := follower.notes(SHARING, tuple[SharedWindow, ...]).get("")) is not None:
         waited_s = time.monotonic() - began_at
@@ -92,7 +95,8 @@ def _wait_for_peers(follower: Follower, windows: list[MaintenanceWindow]) -> Non
         if len(shared) < len(windows):
             if waited_s > CONFIRMED_WITHIN_S:
                 say(
-                    "canary: no running agent has passed this on to its peers; type the command on an agent that runs"
+                    "canary: no running agent has passed this on to its peers; "
+                    "type the command on an agent that runs"
                 )
                 return
         elif waited_s > SHARED_WITHIN_S or not any(one.is_spreading for one in shared):

@@ -61,7 +61,7 @@ def rehearse_command(
     verbose: bool = False,
     balancer: str | None = None,
 ) -> None:
-    """Run `canary rehearse`. The arguments are its options: `whole` is `--all`, `listed` is `--list`, `score_path` is `--json`."""
+    """Run `canary rehearse`. `whole` is `--all`, `listed` is `--list`, and `score_path` is `--json`."""
     if listed:
         print_faults(load_catalogue(only))
         sys.exit(0)
@@ -125,9 +125,9 @@ def _views(
 
 
 def _check_usage(scenario: str | None, is_catalogue: bool, given: Sequence[str]) -> None:
-    """Raise click.UsageError if the arguments of `canary rehearse` contradict each other. Exit if this is not Linux.
+    """Raise click.UsageError if the arguments of `canary rehearse` contradict each other.
 
-    `given` are the given options that apply only to a scenario, such as `--pace`.
+    Exit if this is not Linux. `given` are the given options that apply only to a scenario, such as `--pace`.
     """
     if sys.platform != "linux":
         exit_with("the test cluster needs Linux; rehearse in a Linux container or virtual machine")
@@ -176,7 +176,10 @@ def _exit_code(score: Score | CatalogueScore) -> int:
 
 
 def load_catalogue(only: tuple[str, ...]) -> Catalogue:
-    """Return the catalogue with the faults `only`, or with all if that is empty. If a name is unknown, print an error and exit."""
+    """Return the catalogue with the faults `only`, or with all if that is empty.
+
+    If a name is unknown, print an error and exit.
+    """
     with exit_on_error():
         return parse_catalogue(CATALOGUE.read_text(encoding="utf-8")).only(only)
 
@@ -184,8 +187,8 @@ def load_catalogue(only: tuple[str, ...]) -> Catalogue:
 def _scenario_text(scenario: str) -> tuple[str, str]:
     """Return the text of a scenario and its name without `.toml`.
 
-    `scenario` is the path of a file, or the name of a shipped scenario, such as `2020-12-09`. Raises click.BadParameter
-    if there is no such file or if it cannot be read.
+    `scenario` is the path of a file, or the name of a shipped scenario, such as `2020-12-09`. Raises
+    click.BadParameter if there is no such file or if it cannot be read.
     """
     places = [Path(scenario), Path("scenarios") / f"{scenario}.toml", SCENARIOS / f"{scenario}.toml"]
     for path in places:
@@ -201,7 +204,10 @@ def _scenario_text(scenario: str) -> tuple[str, str]:
 def _cluster_options(
     config: Config, net: int | None, otlp: str | None, balancer: str | None
 ) -> tuple[str, ...]:
-    """Return the options for `python -m cluster up`. Without `otlp`, the cluster's traces go to the collector in `config`."""
+    """Return the options for `python -m cluster up`.
+
+    Without `otlp`, the cluster's traces go to the collector in `config`.
+    """
     endpoint = otlp or config.traces.endpoint
     return (
         *(("--net", str(net)) if net is not None else ()),
@@ -215,7 +221,8 @@ def _print_score(score: Score, work: Path, figures: Path) -> None:
     for line in score_lines(score):
         console.print(WrappedText(line), soft_wrap=True)
     console.print(
-        f"{score.heartbeats} heartbeats on {score.routes_covered} of {score.routes} routes, {score.false_pages} false pages"
+        f"{score.heartbeats} heartbeats on {score.routes_covered} of {score.routes} routes, "
+        f"{score.false_pages} false pages"
     )
     console.print(
         f"{score.withheld} deliveries were withheld: {score.missed} not noticed, "

@@ -47,9 +47,9 @@ def report(
 ) -> None:
     """Write a report about an incident, the last `since` seconds or a month to the HTML file `output`, and exit.
 
-    `name` or `incident` is the id of the incident. `journals` are the journals of the agents. With `is_opened`, the page is opened
-    in the browser. With `as_json` or `as_markdown`, the report is printed instead. `shards` and `config_path` choose the
-    service levels and the objectives of a period.
+    `name` or `incident` is the id of the incident. `journals` are the journals of the agents. With
+    `is_opened`, the page is opened in the browser. With `as_json` or `as_markdown`, the report is printed
+    instead. `shards` and `config_path` choose the service levels and the objectives of a period.
     """
     incident = incident_id(name, incident)
     _refuse_together({"--open": is_opened, "--json": as_json, "--markdown": as_markdown})
@@ -59,7 +59,8 @@ def report(
     period = _period(since, month)
     if period is None and (as_markdown or shards):
         raise click.UsageError(
-            "--markdown and --shard need --month or --since; for an incident, use `canary incidents ID --markdown`"
+            "--markdown and --shard need --month or --since; for an incident, "
+            "use `canary incidents ID --markdown`"
         )
 
     def read(records: JournalRecords) -> tuple[Report | None, LevelReport | None]:
@@ -122,9 +123,10 @@ def _write_page(found: Report | None, levels: LevelReport | None, output: Path, 
 def select_report(
     follower: JournalRecords, journal: Path | str, incident: str | None, since_s: float | None
 ) -> Report:
-    """Return the report on `incident` or on the last `since_s`. If there are no data, print an error that names `journal`, and exit.
+    """Return the report on `incident` or on the last `since_s`.
 
-    Without either, the report is about the last incident, or about the last hour if there was none.
+    If there are no data, print an error that names `journal`, and exit. Without either, the report is about
+    the last incident, or about the last hour if there was none.
     """
     try:
         if incident:

@@ -183,13 +183,16 @@ def _finish(result: "_RunResult", journal: Path, for_s: float | None) -> None:
 class _RunResult:
     """The result of `canary run`: its last line of output and, after a run of limited time, its exit code.
 
-    The exit code is 1 if there was an incident, and 0 if there was none and each shard was seen to work, as was each function for
-    which the run was long enough. Otherwise it is 3. Events are counted and not stored, because an agent may run for months.
+    The exit code is 1 if there was an incident, and 0 if there was none and each shard was seen to work, as
+    was each function for which the run was long enough. Otherwise it is 3. Events are counted and not stored,
+    because an agent may run for months.
     """
 
     plan: Plan
     warn: Callable[[str], None] = lambda _: None
-    """Gets the warning that delivery between nodes is not tested, as soon as all canaries have had a session."""
+    """Gets the warning that delivery between nodes is not tested, as soon as all canaries have had a
+    session.
+    """
     incident: bool = False
     """An incident changed during the run."""
     open: Sequence[Incident] = ()
@@ -201,7 +204,9 @@ class _RunResult:
     for_s: float = inf
     """The length of the run."""
     blind: bool = False
-    """The agent has had a fault of its own for so long that earlier deliveries do not show the present state."""
+    """The agent has had a fault of its own for so long that earlier deliveries do not show the present
+    state.
+    """
     reached: dict[str, NodesReached] = field(default_factory=dict)
     page: str = ""
     """The URL of the live page."""
@@ -235,8 +240,9 @@ class _RunResult:
         return {shard: share for shard, share in shares.items() if (share or 0.0) < 1 - FAILED_MAX}
 
     def _doubtful_functions(self, only_due: bool = False) -> dict[str, float | None]:
-        # The same for the probed functions. Their results are few, so any failure counts. With `only_due`, a function needs a result only
-        # if the run had two of its periods: one until its probe begins, and one until that ends.
+        # The same for the probed functions. Their results are few, so any failure counts. With `only_due`, a
+        # function needs a result only if the run had two of its periods: one until its probe begins, and one
+        # until that ends.
         shares = {}
         for group in self.plan.probes:
             share = self.probes.get((group.shard, group.function.name), Availability()).share

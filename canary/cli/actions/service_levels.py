@@ -21,9 +21,10 @@ EXIT_CODES = {ObjectiveResult.MISSED: 1, ObjectiveResult.UNKNOWN: 3}
 def read_levels(
     journal: JournalRecords, period: Period, shards: tuple[str, ...], config_path: str | None
 ) -> LevelReport:
-    """Return the service levels of these shards, or of all if there are none. `config_path` is the value of `--config`.
+    """Return the service levels of these shards, or of all if there are none.
 
-    For an invalid configuration or an unknown shard, print an error and exit with code 2.
+    `config_path` is the value of `--config`. For an invalid configuration or an unknown shard, print an error
+    and exit with code 2.
     """
     objectives, known_shards = _configured_objectives(config_path) or stored_objectives(journal)
     report = level_report(journal, period, objectives, known_shards, shards)
@@ -35,7 +36,8 @@ def read_levels(
 
 
 def _configured_objectives(config_path: str | None) -> tuple[Objectives, tuple[str, ...]] | None:
-    # A report needs no configuration. So a file that was not named with --config counts only if it has objectives.
+    # A report needs no configuration. So a file that was not named with --config counts only if it has
+    # objectives.
     path = config_path or os.environ.get("CANARY_CONFIG") or DEFAULT_CONFIG
     try:
         text = read_text(Path(path))

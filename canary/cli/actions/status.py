@@ -27,7 +27,8 @@ def status(urls: tuple[str, ...], config_path: str, as_json: bool) -> None:
     asked, tls = (given, None) if given else configured_agents(config_path)
     if not asked:
         exit_with(
-            f"{config_path}: no agent is configured; give its URL, or set `[agent] peers` or `[metrics] listen`"
+            f"{config_path}: no agent is configured; give its URL, "
+            "or set `[agent] peers` or `[metrics] listen`"
         )
     answers = run_main(partial(ask_agents, asked, tls))
     if not given:
@@ -72,8 +73,8 @@ def _has_other_content(path: str, config: Path) -> bool:
 def health_of(answers: list[AgentAnswer]) -> Health:
     """Return FAILING if an agent reports a failure of the chat, INCONCLUSIVE if an agent cannot judge it, else HEALTHY.
 
-    An agent that did not answer counts as one that cannot judge. So does one whose last probes failed without an incident, and one
-    with a part that a bug has interrupted.
+    An agent that did not answer counts as one that cannot judge. So does one whose last probes failed without
+    an incident, and one with a part that a bug has interrupted.
     """
     statuses = [answer.status for answer in answers if answer.status is not None]
     if any(status.state == PAGE or status.incidents for status in statuses):

@@ -44,8 +44,9 @@ class _FoundAttempt(NamedTuple):
 def trace(heartbeat: str | None, last_failed: bool, journals: tuple[Path, ...], as_json: bool) -> None:
     """Print when one heartbeat was sent, who received it, and what went wrong, as a chart.
 
-    `heartbeat` is the id of a heartbeat or a probe, of its trace, or of an incident that has it as an example. Without an id, the
-    last heartbeat is shown or, with `last_failed`, the last heartbeat or probe that failed.
+    `heartbeat` is the id of a heartbeat or a probe, of its trace, or of an incident that has it as an
+    example. Without an id, the last heartbeat is shown or, with `last_failed`, the last heartbeat or probe
+    that failed.
     """
     if heartbeat and last_failed:
         raise click.UsageError("give either an ID or --last-failed, not both")
@@ -114,7 +115,8 @@ def _is_newest(records: JournalRecords, attempt: Attempted, last_failed: bool) -
     """Return whether a failed attempt is shown in place of the last heartbeat, or of the last failed heartbeat or probe."""
     if records.last() is None:
         return True
-    # Each deploy ends sessions, such as the rollback after an incident. So the latest incident must be about such attempts.
+    # Each deploy ends sessions, such as the rollback after an incident. So the latest incident must be about
+    # such attempts.
     examples = [name for incident in records.incidents()[-1:] for name in incident.examples]
     if not last_failed or not any(map(records.attempt, examples)):
         return False
@@ -128,7 +130,10 @@ def _read_round(records: JournalRecords, name: str | None, last_failed: bool) ->
         names, note = [*incident.examples], f"An example of incident {_incident_text(incident)}."
     elif last_failed and (last := _last_failed_probe(records)):
         names = [last.id]
-        note = f"This probe was made at {moment_text(last.due_wall)}, {duration_text(time.time() - last.due_wall)} ago."
+        note = (
+            f"This probe was made at {moment_text(last.due_wall)}, "
+            f"{duration_text(time.time() - last.due_wall)} ago."
+        )
     for one in names:
         if rows := records.round(one):
             return _FoundRound([row.probed for row in rows], one, collected_round_url(records, one), note)
@@ -181,7 +186,8 @@ def _example_of(records: JournalRecords, name: IncidentId, options: str) -> tupl
         )
         return (
             None,
-            f"incident {_incident_text(incident)} has no trace: {why}; see `canary incidents {incident.id}{options}`",
+            f"incident {_incident_text(incident)} has no trace: {why}; "
+            f"see `canary incidents {incident.id}{options}`",
         )
     return closed, f"An example of incident {_incident_text(incident)}."
 
@@ -202,7 +208,8 @@ def _is_during(closed: Closed, incident: Incident) -> bool:
 
 
 def _newer_text(records: JournalRecords, closed: Closed | None, options: str) -> str:
-    # Ends the sentence. Missing sessions and failed reads fail no heartbeat, so the last failed one may be of another outage.
+    # Ends the sentence. Missing sessions and failed reads fail no heartbeat, so the last failed one may be of
+    # another outage.
     since_wall = closed.heartbeat.due_wall if closed else -inf
     others = [
         one

@@ -33,7 +33,10 @@ SEARCHED_MAX = 500
 def send(
     url: str, heartbeat: str | None, last_failed: bool, journals: tuple[Path, ...], as_json: bool
 ) -> None:
-    """Send the traces of the journals, of the incident `heartbeat`, or the one trace with that id. An empty `url` is the default one."""
+    """Send the traces of the journals, of the incident `heartbeat`, or the one trace with that id.
+
+    An empty `url` is the default one.
+    """
     if last_failed:
         raise click.UsageError("--send takes an ID, and not --last-failed")
     if url and not heartbeat and ":" not in url:  # `--send ID`

@@ -1,11 +1,12 @@
 """Driver for Centrifugo's client protocol: JSON over one websocket for each canary.
 
-A heartbeat is a publication in a channel. The server pushes it to all subscribers and keeps it in the channel's
-history for a while. A client that was disconnected recovers missed publications from there. The history is limited in
-number and age, so a heartbeat that it can no longer contain is reported as unknown, not as lost.
+A heartbeat is a publication in a channel. The server pushes it to all subscribers and keeps it in the
+channel's history for a while. A client that was disconnected recovers missed publications from there. The
+history is limited in number and age, so a heartbeat that it can no longer contain is reported as unknown, not
+as lost.
 
-The server handles one command of a connection at a time, so lookups use connections of their own. They are kept for a
-while, because opening one costs much more than a lookup.
+The server handles one command of a connection at a time, so lookups use connections of their own. They are
+kept for a while, because opening one costs much more than a lookup.
 """
 
 from contextlib import AbstractAsyncContextManager, aclosing
@@ -40,7 +41,10 @@ CAPABILITIES = Capabilities(
         Option("issuer", "The claim `iss` of the tokens, if the server demands one.", ""),
         Option(
             "proxied_channel",
-            "For the function `webhook`: a channel in a namespace that uses your application's publish proxy.",
+            (
+                "For the function `webhook`: a channel in a namespace that uses your application's "
+                "publish proxy."
+            ),
             "",
         ),
         Option(

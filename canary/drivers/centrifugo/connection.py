@@ -43,19 +43,24 @@ PING = b"{}"
 PING_LATE_S = 10.0
 """How much later than its interval a ping may arrive, as in the official clients."""
 OFFSETS_S = 5.0
-"""The offset of a heartbeat is remembered for at least this time, or for the next 80 publications. Nearly all lookups come a second
-after the heartbeat. A later one searches the history."""
+"""The offset of a heartbeat is remembered for at least this time, or for the next 80 publications. Nearly all
+lookups come a second after the heartbeat. A later one searches the history.
+"""
 
 
 class LiveOffsets:
     """The offsets of the last heartbeats of one channel in the history of this channel.
 
-    The server sends the offset with each message, so that a client that reconnects can ask for what it missed.
+    The server sends the offset with each message, so that a client that reconnects can ask for what it
+    missed.
     """
 
     def __init__(self) -> None:
         self.epoch = ""
-        """The id of the history. It changes when the server loses the history and begins again at offset 1."""
+        """The id of the history.
+
+        It changes when the server loses the history and begins again at offset 1.
+        """
         self._newer: dict[HeartbeatId, int] = {}
         self._older: dict[HeartbeatId, int] = {}
         """Two dictionaries take turns, so that no entry needs a time."""
@@ -73,7 +78,10 @@ class LiveOffsets:
         self._newer[heartbeat] = offset
 
     def span(self, heartbeats: Collection[HeartbeatId]) -> range | None:
-        """Return the offsets from the first to the last of these heartbeats. None if one did not arrive, or long ago."""
+        """Return the offsets from the first to the last of these heartbeats.
+
+        None if one did not arrive, or long ago.
+        """
         offsets = [self._newer.get(heartbeat) or self._older.get(heartbeat, 0) for heartbeat in heartbeats]
         return range(min(offsets), max(offsets) + 1) if all(offsets) else None
 
@@ -139,25 +147,29 @@ class CentrifugoConnection(LiveSession):
         return subscribed
 
     async def publish(self, channel: str, message: dict[str, Any]) -> float:
-        """Publish a message in a channel. Return the time of the server's acknowledgement in monotonic seconds.
+        """Publish a message in a channel.
 
-        Raises CommandError if the server refuses the message, and SessionEnded if the connection ends before the
-        answer.
+        Return the time of the server's acknowledgement in monotonic seconds. Raises CommandError if the
+        server refuses the message, and SessionEnded if the connection ends before the answer.
         """
         reply, at = await self.ask("publish", channel=channel, data=message)
         result_of(reply.publish)
         return at
 
     async def ask(self, command: str, **words: Any) -> tuple[CommandReply, float]:
-        """Send a command with the parameters `words`. Return the reply and its arrival time in monotonic seconds.
+        """Send a command with the parameters `words`.
 
-        Raises CommandError if the reply is an error, and SessionEnded if the connection ends before the reply.
+        Return the reply and its arrival time in monotonic seconds. Raises CommandError if the reply is an
+        error, and SessionEnded if the connection ends before the reply.
         """
         [reply] = await self._ask_together({command: words})
         return reply
 
     async def _ask_together(self, *commands: dict[str, Any]) -> list[tuple[CommandReply, float]]:
-        """Send several commands in one frame, each as `{name: parameters}`. Return the replies as `ask` does."""
+        """Send several commands in one frame, each as `{name: parameters}`.
+
+        Return the replies as `ask` does.
+        """
         if not commands:
             return []
         numbers = [next(self._ids) for _ in commands]

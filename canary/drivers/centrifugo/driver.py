@@ -37,7 +37,10 @@ from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId
 
 
 class CentrifugoDriver(CentrifugoProbes):
-    """The `canary.drivers.Driver` for Centrifugo, with one websocket for each canary. Create it with `open_driver`."""
+    """The `canary.drivers.Driver` for Centrifugo, with one websocket for each canary.
+
+    Create it with `open_driver`.
+    """
 
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
         super().__init__(shard, network, Logins(shard, network))
@@ -52,7 +55,10 @@ class CentrifugoDriver(CentrifugoProbes):
         """Channel -> where its last heartbeats are in its history."""
 
     async def aclose(self) -> None:
-        """Close the connections that are kept for lookups and probes. Each session is closed by the block that opened it."""
+        """Close the connections that are kept for lookups and probes.
+
+        Each session is closed by the block that opened it.
+        """
         try:
             await self._lookups.aclose()
         finally:
@@ -61,8 +67,8 @@ class CentrifugoDriver(CentrifugoProbes):
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         """Check with one canary, at the first address that answers, that it may subscribe to every channel and read its history.
 
-        Centrifugo needs no users or channels to be created. Raises Unauthorized if the server denies one of these actions,
-        AttachError if no server answers, and OwnFault if this machine could not connect.
+        Centrifugo needs no users or channels to be created. Raises Unauthorized if the server denies one of
+        these actions, AttachError if no server answers, and OwnFault if this machine could not connect.
         """
         await through_first([canary for canary in canaries if canary.member], self._try_rights)
 
@@ -148,14 +154,16 @@ class CentrifugoDriver(CentrifugoProbes):
                 return session.node if all(answers) else None
 
     async def _look(self, asker: Canary, heartbeats: Sequence[Heartbeat], recover: bool) -> Found:
-        # With `recover`, the channel is read as by a client that was disconnected before the oldest heartbeat.
+        # With `recover`, the channel is read as by a client that was disconnected before the oldest
+        # heartbeat.
         found: set[HeartbeatId] = set()
         unknown: set[HeartbeatId] = set()
         asked = dict(by_channel(heartbeats, self._shard))
 
         async def look(session: CentrifugoSession, channel: str) -> None:
             ids = {heartbeat.id for heartbeat in asked[channel]}
-            # An older heartbeat may have been published after a newer one, but not later than a call may take.
+            # An older heartbeat may have been published after a newer one, but not later than a call may
+            # take.
             since_wall = min(heartbeat.due_wall for heartbeat in asked[channel]) - CALL_S
             there, reaches_back = await session.look(channel, ids, since_wall, recover)
             found.update(there)

@@ -32,10 +32,13 @@ from canary.events import Canary
 
 ENDPOINT = "/connection/websocket"
 TOKEN_LIFE_S = 86400.0
-"""How long a token is valid. The server closes a connection whose token has expired; sessions are renewed long before."""
+"""How long a token is valid.
+
+The server closes a connection whose token has expired; sessions are renewed long before.
+"""
 NAMESPACE = (
-    "`history_size`, `history_ttl`, `force_recovery`, `allow_subscribe_for_client`, `allow_publish_for_subscriber` and "
-    "`allow_history_for_subscriber`"
+    "`history_size`, `history_ttl`, `force_recovery`, `allow_subscribe_for_client`, "
+    "`allow_publish_for_subscriber` and `allow_history_for_subscriber`"
 )
 
 C = TypeVar("C", bound=CentrifugoConnection)
@@ -123,7 +126,10 @@ class Logins:
         return sign_token(claims, self._shard.secret)
 
     async def fetch_token(self, canary: Canary) -> None:
-        """Have the token of a canary ready. Call it before the chat's time begins, because `token_command` may be slow."""
+        """Have the token of a canary ready.
+
+        Call it before the chat's time begins, because `token_command` may be slow.
+        """
         if self._issued is not None:
             await self._issued.user(canary.name)
 
@@ -143,8 +149,8 @@ def _remedy(shard: Shard) -> str:
     if shard.token_command:
         return f"the server does not accept what `token_command` of shard `{shard.name}` issues"
     return (
-        f"the secret of shard `{shard.name}` is not the server's `client.token.hmac_secret_key`, or `audience` or `issuer` is "
-        "not the server's"
+        f"the secret of shard `{shard.name}` is not the server's `client.token.hmac_secret_key`, "
+        "or `audience` or `issuer` is not the server's"
     )
 
 

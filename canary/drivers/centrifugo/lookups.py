@@ -26,11 +26,12 @@ class CentrifugoSession(CentrifugoConnection):
     async def look(
         self, channel: str, wanted: set[HeartbeatId], since_wall: float, recover: bool
     ) -> tuple[set[HeartbeatId], bool]:
-        """Search a channel for heartbeats. Return the ids found, and whether the history reaches back to `since_wall`.
+        """Search a channel for heartbeats.
 
-        `since_wall` is a Unix time before the oldest of `wanted`. A heartbeat that was not found is missing only if the
-        history reaches back that far. With `recover`, the publications are requested as by a client that reconnects; only
-        those beyond what the server recovers come from the history.
+        Return the ids found, and whether the history reaches back to `since_wall`. `since_wall` is a Unix
+        time before the oldest of `wanted`. A heartbeat that was not found is missing only if the history
+        reaches back that far. With `recover`, the publications are requested as by a client that reconnects;
+        only those beyond what the server recovers come from the history.
         """
         await self.subscribe(channel)
         kept, epoch, reaches_back = await self._read_history_back(channel, wanted, since_wall)
@@ -41,9 +42,10 @@ class CentrifugoSession(CentrifugoConnection):
         return wanted & self._heartbeats(kept), reaches_back
 
     async def has_all(self, channel: str, heartbeats: set[HeartbeatId]) -> bool:
-        """Ask for these heartbeats in one request. Return whether a channel's history and its recovery both contain them.
+        """Ask for these heartbeats in one request.
 
-        False also means that their places in the history are not known, or that the server refused the request.
+        Return whether a channel's history and its recovery both contain them. False also means that their
+        places in the history are not known, or that the server refused the request.
         """
         offsets = self._offsets[channel]
         if (span := offsets.span(heartbeats)) is None:
@@ -68,7 +70,8 @@ class CentrifugoSession(CentrifugoConnection):
     async def recent(self, channel: str, since_wall: float) -> list[wire.Recognised]:
         """Return the heartbeats in a channel's history that were due at the Unix time `since_wall` or later.
 
-        Older ones may be among them. Raises CommandError if the server refuses, and SessionEnded if the connection ends.
+        Older ones may be among them. Raises CommandError if the server refuses, and SessionEnded if the
+        connection ends.
         """
         await self.subscribe(channel)
         kept, _, _ = await self._read_history_back(channel, {HeartbeatId("none has this id")}, since_wall)
@@ -82,15 +85,16 @@ class CentrifugoSession(CentrifugoConnection):
         if not subscribed.recovered:
             raise LookForbidden(
                 f"the server could not recover the last {len(newest)} publications of {channel}",
-                "if it recovers fewer by configuration, raise `client.recovery_max_publication_limit` for all users",
+                "if it recovers fewer by configuration, raise `client.recovery_max_publication_limit` "
+                "for all users",
             )
         return subscribed.publications
 
     async def _read_history_back(
         self, channel: str, wanted: set[HeartbeatId], since_wall: float
     ) -> tuple[list[Publication], str, bool]:
-        # The last value of the result: whether the history reaches back to heartbeats that were due before `since_wall`.
-        # Only then is a heartbeat that was not found missing.
+        # The last value of the result: whether the history reaches back to heartbeats that were due before
+        # `since_wall`. Only then is a heartbeat that was not found missing.
         kept: list[Publication] = []
         since: dict[str, Any] = {}
         limit, missing = PAGE, set(wanted)
@@ -100,7 +104,8 @@ class CentrifugoSession(CentrifugoConnection):
             kept += page.publications
             missing -= self._heartbeats(page.publications)
             due_walls = [wire.due_wall(publication.message, self._fleet) for publication in page.publications]
-            # All of a page must be older: a few heartbeats may have been published late, and stand among newer ones.
+            # All of a page must be older: a few heartbeats may have been published late, and stand among
+            # newer ones.
             if not missing or (due_walls and max(due_walls) < since_wall):
                 return kept, page.epoch, True
             first = kept[-1].offset if kept else page.offset + 1

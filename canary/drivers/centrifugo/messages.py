@@ -19,9 +19,9 @@ CHAT = "Centrifugo"
 PAGE, PAGE_MAX = 20, 160
 """Publications in the first page of a history, and the maximum in later ones and in a recovery.
 
-Most lookups are for a heartbeat of the last seconds. Centrifugo recovers nothing if more than 300 publications are
-missing, and new ones may arrive meanwhile. It also ends a connection for which more than 1 MiB waits. A publication has
-2 KB on average, and 5 KB at most.
+Most lookups are for a heartbeat of the last seconds. Centrifugo recovers nothing if more than 300
+publications are missing, and new ones may arrive meanwhile. It also ends a connection for which more than
+1 MiB waits. A publication has 2 KB on average, and 5 KB at most.
 """
 NO_RESULT = "the chat replied without a result"
 
@@ -124,7 +124,7 @@ def result_of(result: T | None) -> T:
     return result
 
 
-# --- errors -------------------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------
 
 INTERNAL, UNKNOWN_CHANNEL, DENIED, LIMIT_EXCEEDED, NOT_AVAILABLE, EXPIRED = 100, 102, 103, 106, 108, 109
 """Error codes in replies."""
@@ -148,10 +148,14 @@ class CommandError(CodedError):
 
 
 def not_accepted(error: CommandError) -> DriverError:
-    # A node answers "internal error" if its Redis did not answer in time. Redis may have stored the heartbeat.
+    # A node answers "internal error" if its Redis did not answer in time. Redis may have stored the
+    # heartbeat.
     return (SendUnanswered if error.code == INTERNAL else SendRefused)(str(error))
 
 
 def close_code(error: BaseException | None) -> int:
-    """Return the close code that the server sent, given the exception of the ended websocket. 0 if it sent none."""
+    """Return the close code that the server sent, given the exception of the ended websocket.
+
+    0 if it sent none.
+    """
     return error.rcvd.code if isinstance(error, ConnectionClosed) and error.rcvd is not None else 0

@@ -22,7 +22,10 @@ MATCHERS: dict[Notice, Callable[[Push], str | None]] = {
 
 
 def presence_key(channel: str, user: str) -> str:
-    """Return the key of a user's arrival in a channel. It cannot carry an id, because `token_command` may issue the user's token."""
+    """Return the key of a user's arrival in a channel.
+
+    It cannot carry an id, because `token_command` may issue the user's token.
+    """
     return f"{channel} {user}"
 
 

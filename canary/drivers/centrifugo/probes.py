@@ -1,7 +1,7 @@
 """Probes the functions that Centrifugo implements itself.
 
-Its webhook is the publish proxy, which the server asks before it delivers a publication. So a publication that arrives in
-`proxied_channel` proves that the application's proxy works, and the agent needs no listener.
+Its webhook is the publish proxy, which the server asks before it delivers a publication. So a publication
+that arrives in `proxied_channel` proves that the application's proxy works, and the agent needs no listener.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -153,7 +153,7 @@ class CentrifugoProbes:
         if error := decode_acknowledgement(response, _ApiAnswer, CHAT, lambda _: problem).error:
             raise CommandError(error)
 
-    # --- one request for each action ------------------------------------------------------------------------------
+    # --- one request for each action ------------------------------------------------------------------------
 
     async def _read_history(self, user: Canary, action: probes.ReadHistory) -> dict[str, Any]:
         async with self._acting(user, action.channel) as session:

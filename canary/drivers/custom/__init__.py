@@ -19,7 +19,8 @@
     recipe.py        a description that ships with canary, as a driver of its own
     guide/           the questions and the trial of `canary init`
 
-A heartbeat is only text here: `canary.drivers.tags`. So the description need not state where a received message has its text.
+A heartbeat is only text here: `canary.drivers.tags`. So the description need not state where a received
+message has its text.
 """
 
 from collections.abc import AsyncIterator
@@ -48,7 +49,8 @@ def described(table: Table, driver: Capabilities) -> Capabilities:
     """Return `driver` with what follows from the description in a shard's table."""
     description, uses_secret = read_description(table)
     has_store = description.history is not None
-    # An outsider is a user that does not subscribe. That shows a leak only if subscribing is what admits a user.
+    # An outsider is a user that does not subscribe. That shows a leak only if subscribing is what admits a
+    # user.
     has_outsiders = (
         description.names_each_user
         and (description.subscribes_by_room or description.framing.needs_subscription)

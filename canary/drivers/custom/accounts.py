@@ -52,7 +52,10 @@ SENDER_SUFFIX = "-out"
 """Follows `{canary}` in the name of the account that sends, if that is a second one."""
 
 LOGIN_NUMBER = "number of the login"
-"""The key under which the placeholders of a call name its login for `Renewal`. No description can use a name with spaces."""
+"""The key under which the placeholders of a call name its login for `Renewal`.
+
+No description can use a name with spaces.
+"""
 
 CONTENT_TYPES = {
     "json": "application/json",
@@ -140,14 +143,18 @@ class Accounts:
     def sender(self, canary: Canary) -> Canary:
         """Return the canary under whose login this one sends: itself, or its second account.
 
-        Chats treat a message to oneself in different ways. From a second account, each canary gets exactly one copy.
+        Chats treat a message to oneself in different ways. From a second account, each canary gets exactly
+        one copy.
         """
         if not self.has_second_account:
             return canary
         return replace(canary, name=CanaryName(canary.name + SENDER_SUFFIX))
 
     async def values(self, canary: Canary) -> dict[str, Any]:
-        """Return the placeholders of a canary that is logged in. Raises AttachError if the login fails, LoginHeld and OwnFault."""
+        """Return the placeholders of a canary that is logged in.
+
+        Raises AttachError if the login fails, LoginHeld and OwnFault.
+        """
         values, login = self._constants(canary), self._login(canary)
         if self._issued is not None:
             values["token"] = await self._issued.user(values["user"], may_wait=False)
@@ -263,7 +270,10 @@ class Accounts:
         self.accepted(canary, "connect")
 
     def session_refused(self, canary: Canary, values: Values, error: AttachError) -> bool:
-        """Record that no session could be opened with these placeholders. Return True if a new login may help."""
+        """Record that no session could be opened with these placeholders.
+
+        Return True if a new login may help.
+        """
         login = self._login(canary)
         if self._is_unproven(login) and _is_wrong_password(error):
             self._policy(canary).record_refusal(self.user(canary), self._login_url(canary), error)
@@ -299,10 +309,10 @@ class Accounts:
     async def register(
         self, canary: Canary, send_frames: Callable[[Canary, Values], Awaitable[None]]
     ) -> None:
-        """Run the step `register`, once for each user, with `send_frames` if it has frames. Raises AttachError, LoginHeld and OwnFault.
+        """Run the step `register`, once for each user, with `send_frames` if it has frames.
 
-        Without `exists`, a failure is followed by the login, because chats answer in many ways if the user
-        exists.
+        Raises AttachError, LoginHeld and OwnFault. Without `exists`, a failure is followed by the login,
+        because chats answer in many ways if the user exists.
         """
         values = self._constants(canary)
         user = values["user"]
@@ -330,7 +340,10 @@ class Accounts:
         self._registered.add(user)
 
     async def attach(self, canary: Canary, step: DescribedStep, values: Values) -> dict[str, Any]:
-        """Run an HTTP step that prepares a session, and return what it takes. Raises AttachError and OwnFault."""
+        """Run an HTTP step that prepares a session, and return what it takes.
+
+        Raises AttachError and OwnFault.
+        """
         values = with_uuid(values)
         client, request = self.request(canary, step, values)
         response = await self.calls.attach(client, request, returns_redirects=True)  # a form answers with one
@@ -362,7 +375,10 @@ class Accounts:
             ) from None
 
     def request(self, canary: Canary, step: DescribedStep, values: Values) -> tuple[Canary, httpx.Request]:
-        """Return the request of an HTTP step, and the client that `calls` must use for it. Raises InvalidRequest."""
+        """Return the request of an HTTP step, and the client that `calls` must use for it.
+
+        Raises InvalidRequest.
+        """
         client = self.client(canary, step)
         path = fill_url(step.url, values).removeprefix(client.url)
         body = _body(step, values).encode()
@@ -417,7 +433,10 @@ class Accounts:
         listed = ", ".join(sorted(names)[:3])
         if (rules := request.extensions.get(CROSS_ORIGIN)) and not rules.has_credentials:
             return f"; the cookie {listed} was not sent to another origin; write `connect.credentials = true`"
-        return f"; the cookie {listed} was not sent, because its `Secure`, `Domain` or `Path` excludes this address"
+        return (
+            f"; the cookie {listed} was not sent, because its `Secure`, "
+            "`Domain` or `Path` excludes this address"
+        )
 
     async def _log_in(self, canary: Canary, values: Values) -> dict[str, Any]:
         if not self._description.login:
@@ -448,7 +467,10 @@ class Accounts:
         self._registration_errors.pop(user, None)
 
     def _login_url(self, canary: Canary) -> str:
-        """Return the address that logs a canary in. It is the same for all nodes if the description names a whole URL."""
+        """Return the address that logs a canary in.
+
+        It is the same for all nodes if the description names a whole URL.
+        """
         return self.client(canary, self._description.login[-1]).url
 
     def _login(self, canary: Canary) -> _Login:

@@ -49,7 +49,8 @@ PostText = Callable[[CustomSession, Room, str], Awaitable[None]]
 class StepUnanswered(AttachError):
     """Raised when a step that opens a session gets no answer in time. `step` is its name.
 
-    `seems_refused` is set if the chat has sent something that reads like a refusal. That is a guess, so only the trials at the start act on it.
+    `seems_refused` is set if the chat has sent something that reads like a refusal. That is a guess, so only
+    the trials at the start act on it.
     """
 
     def __init__(self, reason: str, step: DescribedStep, seems_refused: bool) -> None:
@@ -85,7 +86,10 @@ class Attacher:
 
     @asynccontextmanager
     async def open(self, canary: Canary, *logins: Values) -> AsyncIterator[CustomSession]:
-        """Yield a session whose subscriptions are confirmed. `logins` are those of `accounts_of`. Raises AttachError and OwnFault."""
+        """Yield a session whose subscriptions are confirmed.
+
+        `logins` are those of `accounts_of`. Raises AttachError and OwnFault.
+        """
         roles = [(canary, logins[0], True)]
         if self._has_sending_connections(canary):
             roles.append((self.accounts.sender(canary), logins[-1], False))
@@ -113,7 +117,10 @@ class Attacher:
             yield session
 
     async def register(self, canary: Canary, values: Values) -> None:
-        """Send the frames of `register` in place of the hello, on a connection of their own. Raises AttachError and OwnFault."""
+        """Send the frames of `register` in place of the hello, on a connection of their own.
+
+        Raises AttachError and OwnFault.
+        """
         connect = replace(self.description.connect, hello=self.description.register)
         attacher = replace(self, description=replace(self.description, connect=connect))
         try:
@@ -238,7 +245,10 @@ class Attacher:
         room: Room,
         unawaited: "_UnawaitedSteps",
     ) -> dict[str, Any]:
-        """Send the frame of a step, if it has one, and return what the step takes. `room` is empty for a hello."""
+        """Send the frame of a step, if it has one, and return what the step takes.
+
+        `room` is empty for a hello.
+        """
         framing, number = connection.framing, session.next_number()
         values = {
             **with_uuid(framing.values if room == "" else connection.values_in(room)),
@@ -325,7 +335,10 @@ class _UnawaitedSteps:
 
 
 async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
-    """Wait for the answer to a step that opens a session. Raises AttachError unless it is the expected one."""
+    """Wait for the answer to a step that opens a session.
+
+    Raises AttachError unless it is the expected one.
+    """
     hint = ""
     if isinstance(awaited.step.expect, str):
         hint = "; `expect` must match a whole frame, and `*` in it stands for any text"

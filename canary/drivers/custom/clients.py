@@ -61,13 +61,18 @@ from canary.drivers.websocket import HELLO_S
 from canary.events import Canary
 
 ATTACH_S = 25.0
-"""The time for all steps of an attach together. Each has its own limit too, but a description may have any number of them."""
+"""The time for all steps of an attach together.
+
+Each has its own limit too, but a description may have any number of them.
+"""
 SEND_S = 14.0
 """The same for all steps of a send."""
 TRIAL_S = HELLO_S + 2.0
 """The time for finding out whether a user may have a second session."""
 HANDOVER_S, HANDOVER_CHECK_S = 2.0, 0.02
-"""Before a renewal without overlap: the longest wait for the old session's answers and for its end, and the pause between two checks."""
+"""Before a renewal without overlap: the longest wait for the old session's answers and for its end, and the
+pause between two checks.
+"""
 LEAVING_S = 0.1
 """The time that the chat gets to remove a closed session, before the same user opens the next one."""
 
@@ -275,7 +280,10 @@ class Clients:
             return await self._sender.submit(session, replace(submission, on_refused=on_refused))
 
     async def send_text(self, canary: Canary, room: Room, text: str, echo: str) -> Result:
-        """Run the steps of `send` once for a room, or for each person. `echo` is as in `Submission`. Raises as `Driver.send`."""
+        """Run the steps of `send` once for a room, or for each person.
+
+        `echo` is as in `Submission`. Raises as `Driver.send`.
+        """
         description = self._description
         needs_sender = description.sends_frames or self.accounts.has_second_account
         async with self._sending() as on_refused, self._any_session(canary, room, needs_sender) as session:
@@ -326,7 +334,8 @@ class Clients:
         if history.each is None:
             async with self._any_session(canary, room, needs_sender=False) as session:
                 return await read_by_frame(session, history, room, known)
-        # Such frames look like deliveries, so they need a session that shares nothing with those that are read.
+        # Such frames look like deliveries, so they need a session that shares nothing with those that are
+        # read.
         attacher = replace(
             self._attacher,
             description=replace(description, confirm="open"),
@@ -361,7 +370,10 @@ class Clients:
     async def _any_session(
         self, canary: Canary, room: Room, needs_sender: bool
     ) -> AsyncIterator[CustomSession]:
-        """Yield the newest open session of a canary in a room, or a new one. With `needs_sender`, it has a connection that can send."""
+        """Yield the newest open session of a canary in a room, or a new one.
+
+        With `needs_sender`, it has a connection that can send.
+        """
         here = [one for one in self._sessions.get(canary.name, ()) if one.canary.url == canary.url]
         for session in reversed(here):
             if session.is_open and (session.can_send or not needs_sender) and session.connection_to(room):

@@ -1,6 +1,7 @@
 """The websockets or event streams of one session.
 
-A session has several if each room needs its own, or if the chat does not deliver a message to the connection that sent it.
+A session has several if each room needs its own, or if the chat does not deliver a message to the connection
+that sent it.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,13 +37,19 @@ class Connection:
     account: Canary
     """The canary whose login it uses."""
     heard: list[Heard] | None = field(default_factory=list)
-    """The first messages since connecting, or since a frame whose answer is not awaited. None once something has worked."""
+    """The first messages since connecting, or since a frame whose answer is not awaited.
+
+    None once something has worked.
+    """
     silent_checks: int = 0
     """The checks since the last message."""
     room_values: dict[Room, dict[str, Any]] = field(default_factory=dict)
     """For each room, `room` and what the steps `create` and `subscribe` took."""
     joined_as: dict[Room, Room] = field(default_factory=dict)
-    """For a room whose subscription equals that of an earlier room, that room. The framing knows only the earlier one."""
+    """For a room whose subscription equals that of an earlier room, that room.
+
+    The framing knows only the earlier one.
+    """
     node_from: NodeFrom | None = None
     node: str = ""
     """The first name that `node_from` has found in an answer on this connection."""
@@ -58,7 +65,8 @@ class Connection:
 class Connections:
     """Several websockets as one `canary.drivers.live.LiveConnection`, which ends when any of them ends.
 
-    Its messages are pairs of a `Connection` and the bytes that it received. `ping` replaces the ping of a websocket.
+    Its messages are pairs of a `Connection` and the bytes that it received. `ping` replaces the ping of a
+    websocket.
     """
 
     def __init__(

@@ -48,7 +48,9 @@ class DescribedStep:
     take: Mapping[str, str] = field(default_factory=dict)
     """Name of a new placeholder -> a dotted path into the answer, or a source such as `header:NAME`."""
     is_answered_by_event: bool = False
-    """Whether the answer is a message of the application that matches `expect`, and not one that the framing pairs."""
+    """Whether the answer is a message of the application that matches `expect`, and not one that the framing
+    pairs.
+    """
     is_awaited: bool = True
     """False for a frame whose answer canary does not wait for."""
     once: bool = False
@@ -60,7 +62,10 @@ class DescribedStep:
 
     @property
     def opens_session(self) -> bool:
-        """False for a step that sends to other users. An error in place of its `expect` may follow the storing of a message."""
+        """False for a step that sends to other users.
+
+        An error in place of its `expect` may follow the storing of a message.
+        """
         return not self.name.startswith(("send", "events."))
 
     @property
@@ -126,7 +131,10 @@ class DescribedHistory:
     limit: int | None
     """How many messages a full page has. None if that is unknown."""
     each: Any = None
-    """The pattern of the frames that bring one message each, before the answer. None: the answer has them all."""
+    """The pattern of the frames that bring one message each, before the answer.
+
+    None: the answer has them all.
+    """
     count: str = ""
     """The dotted path of the number of those frames in the answer, which may then overtake them."""
 
@@ -189,7 +197,10 @@ class Ping:
     answer_to: Any = None
     answer_with: Any = None
     websocket: bool = True
-    """False: `frame` also replaces the pings of the websocket. InspIRCd ends a connection that sends them every 2 s."""
+    """False: `frame` also replaces the pings of the websocket.
+
+    InspIRCd ends a connection that sends them every 2 s.
+    """
     timeout_s: float | None = None
     """How long the chat's client keeps a silent connection. None: as the framing has it."""
     expired: Any = None
@@ -373,5 +384,8 @@ class Description:
         )
 
     def room_of(self, channel: str, number: int = 0) -> str | int:
-        """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""
+        """Return the room for a channel.
+
+        `number` is its position among the shard's channels, which take the existing rooms in turn.
+        """
         return self.rooms[number % len(self.rooms)] if self.rooms else channel.replace(":", "-")

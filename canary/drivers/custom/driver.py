@@ -128,7 +128,10 @@ class CustomDriver(CustomProbes):
             )
 
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
-        """Implement `canary.drivers.FurtherUsers`. Each user logs in, so that a missing account is not taken for a failing one."""
+        """Implement `canary.drivers.FurtherUsers`.
+
+        Each user logs in, so that a missing account is not taken for a failing one.
+        """
         if self.overlap is False:
             raise Unauthorized("the chat allows a user only one connection", "remove `users`")
         for user in users:

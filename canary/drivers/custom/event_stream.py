@@ -237,7 +237,10 @@ class EventStream:
             self._answer.close()
 
     def _take_body(self, head: Head) -> bytes:
-        """Remove what has arrived of the body, and return it decompressed. Raises ValueError and zlib.error."""
+        """Remove what has arrived of the body, and return it decompressed.
+
+        Raises ValueError and zlib.error.
+        """
         part = bytes(self._answer.body)
         self._answer.body.clear()
         if head.by_name.get("content-encoding", "").lower() == "gzip":
@@ -249,7 +252,8 @@ class EventStream:
     def check_buffering(self) -> None:
         """Raise SessionEnded if a proxy passes on only full buffers. Call it at each check of the session.
 
-        Each heartbeat then pushes earlier ones through before their deadline, while a user in a quiet room would wait without end.
+        Each heartbeat then pushes earlier ones through before their deadline, while a user in a quiet room
+        would wait without end.
         """
         if self._events.is_within_event:
             self._cut_checks += 1
@@ -271,7 +275,8 @@ class EventStream:
     def alive_at(self) -> float:
         """An open stream counts as alive, as it does for a browser.
 
-        It has no pings. If silence excused a missing heartbeat, a proxy that holds back all events would never cause a page.
+        It has no pings. If silence excused a missing heartbeat, a proxy that holds back all events would
+        never cause a page.
         """
         return trio.current_time() if self.is_open else self.received_at
 

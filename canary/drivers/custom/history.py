@@ -34,7 +34,10 @@ from canary.drivers.tags import recognise_text
 from canary.events import Canary, HeartbeatId
 
 PAGE_MIN = 10
-"""No chat limits a page to fewer messages. A longer page that is not full may have been cut by a limit of the chat's own."""
+"""No chat limits a page to fewer messages.
+
+A longer page that is not full may have been cut by a limit of the chat's own.
+"""
 
 LIKE_AN_ID = re.compile(r"\d|.{16}")
 """A key with a digit, or a long one."""
@@ -48,7 +51,9 @@ REST_CHECK_S = 0.02
 REMEDY = "correct the table `history` or remove it"
 
 EDGE = 3
-"""Heartbeats of several senders are not stored in the order in which they were due, so the oldest few of a page prove nothing."""
+"""Heartbeats of several senders are not stored in the order in which they were due, so the oldest few of a
+page prove nothing.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +151,10 @@ async def _ask(
 async def read_by_frame(
     session: CustomSession, history: DescribedHistory, room: Room, known: Values
 ) -> list[Any]:
-    """Read the newest messages of a room over a session, just within the caller's time limit. Raises LookFailed and SessionEnded."""
+    """Read the newest messages of a room over a session, just within the caller's time limit.
+
+    Raises LookFailed and SessionEnded.
+    """
     step, connection = history.step, session.connection_to(room)
     assert connection is not None
     given = {**known, **with_uuid(connection.values_in(room)), "limit": history.limit}

@@ -1,4 +1,7 @@
-"""Texts about the steps of a description, for errors and for `canary check --frames`. No secret appears in them."""
+"""Texts about the steps of a description, for errors and for `canary check --frames`.
+
+No secret appears in them.
+"""
 
 import logging
 import re
@@ -18,13 +21,20 @@ from canary.drivers.text import READ_CHARS_MAX, body_text, clean_text
 FRAME_LOG = logging.getLogger("canary.frames")
 """Gets each frame, request and answer at the level DEBUG, as one line.
 
-From the level INFO on, which `canary check` and `canary init` set, errors also state what was sent and expected."""
+From the level INFO on, which `canary check` and `canary init` set, errors also state what was sent and
+expected.
+"""
 
 MASK = "***"
 MASKED_CHARS_MIN = 4
-"""A shorter taken value, such as the number of a user, is no secret, and masking it would hide parts of other words."""
+"""A shorter taken value, such as the number of a user, is no secret, and masking it would hide parts of other
+words.
+"""
 MASKED_CHARS_MAX = 4096
-"""A longer secret is found by its beginning, and the rest of the text is masked with it. The chat decides how long a token is."""
+"""A longer secret is found by its beginning, and the rest of the text is masked with it.
+
+The chat decides how long a token is.
+"""
 
 LIKE_A_TOKEN = re.compile(r"(?:[A-Za-z0-9_+=./-]|\\+/|\\+u00(?:2[bBfF]|3[dD])|%2[BF]|%3D){20,}")
 """An answer may have a token that no step has taken, for example because `take` is wrong."""
@@ -33,7 +43,10 @@ PATH_OR_TOKEN = re.compile(rf'(?P<path>(?:https?://|(?<=[A-Z] )/)[^\s?"]*)|{LIKE
 """A slash divides the path of a request, and belongs to a token in Base64."""
 
 FIELD_PREFIX = "."
-"""Begins an entry of `private` that names a field of answers. An answer is quoted before a step has taken its value."""
+"""Begins an entry of `private` that names a field of answers.
+
+An answer is quoted before a step has taken its value.
+"""
 
 PART_CHARS_MAX, LINE_CHARS_MAX = 150, 2000
 """The longest quotation of a frame in an error, and in the log of frames."""
@@ -126,7 +139,8 @@ def failure_text(
 ) -> str:
     """Return one line with the name of a failed step and the words of the chat's answer, which may be empty.
 
-    `status` is that of an answer over HTTP. `hint` ends the line for the author of a description, unless the answer reads like an error.
+    `status` is that of an answer over HTTP. `hint` ends the line for the author of a description, unless the
+    answer reads like an error.
     """
     answer = masked(answer, values, private)
     words = words_of(answer) if status or is_complaint(answer) else answer

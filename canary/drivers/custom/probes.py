@@ -1,7 +1,7 @@
 """Probes the functions of a described chat: those that follow from its steps, and those in its table `events`.
 
-A message of a probe is only text, which ends with a mark. Any other event is recognised by its pattern `arrives`, filled with the
-placeholders of the step that causes it.
+A message of a probe is only text, which ends with a mark. Any other event is recognised by its pattern
+`arrives`, filled with the placeholders of the step that causes it.
 """
 
 import re
@@ -94,7 +94,10 @@ POSTS_MAX = 2000
 """So many messages of probes are recognised, the newest ones."""
 
 EXPECTED_S = 180.0
-"""An event is recognised for this long after its last action. Each one that is expected costs time with every event of the room."""
+"""An event is recognised for this long after its last action.
+
+Each one that is expected costs time with every event of the room.
+"""
 
 
 def functions_of(description: Description) -> dict[str, Support]:
@@ -110,7 +113,10 @@ def functions_of(description: Description) -> dict[str, Support]:
 
 
 def gaps_of(description: Description | None) -> dict[str, str]:
-    """Return why each other function cannot be probed. Without a description, return the functions that none can have."""
+    """Return why each other function cannot be probed.
+
+    Without a description, return the functions that none can have.
+    """
     gaps = {name: "a description cannot express it" for name in FUNCTIONS if name not in DESCRIBABLE}
     if description is None:
         return gaps
@@ -203,7 +209,8 @@ class CustomProbes:
         put_bounded(self._posts, mark, action.id, POSTS_MAX)
         room = self._room_of(action.channel)
         accepted, values = await self._clients.send_text(user, room, _own_values(action)["text"], mark)
-        # Later steps refer to the message by the chat's id of it, or else by the id that the client has chosen.
+        # Later steps refer to the message by the chat's id of it, or else by the id that the client has
+        # chosen.
         sources = [step.take["target"] for step in description.send_steps if "target" in step.take]
         if not sources:
             return _performed(accepted, action, to_json(values["uuid"]))

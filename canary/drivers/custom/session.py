@@ -125,7 +125,10 @@ class CustomSession(LiveSession):
             raise LoginExpired(f"the login has expired: {ending}") from ending
 
     def start(self) -> None:
-        """Process what has arrived, and all later messages. Await the answers of the greeting before, because they may be there."""
+        """Process what has arrived, and all later messages.
+
+        Await the answers of the greeting before, because they may be there.
+        """
         self._start()
 
     def finish_opening(self) -> None:
@@ -183,7 +186,7 @@ class CustomSession(LiveSession):
             names[0] if len(set(names)) == 1 else UNKNOWN for names in zip(*identities, strict=True)
         )
 
-    # --- requests ------------------------------------------------------------------------------------------------------
+    # --- requests -------------------------------------------------------------------------------------------
 
     def next_number(self) -> int:
         return next(self._numbers)
@@ -257,7 +260,7 @@ class CustomSession(LiveSession):
         text = failure_text(step, problem, shown, awaited.values, self._description.private, hint=hint)
         return text if remedy in text else text + remedy
 
-    # --- receiving -----------------------------------------------------------------------------------------------------
+    # --- receiving ------------------------------------------------------------------------------------------
 
     def _handle(self, message: tuple[Connection, bytes], arrival: Arrival) -> None:
         connection, data = message
@@ -451,7 +454,7 @@ class CustomSession(LiveSession):
                 connection.heard = None
             self._news.wake()
 
-    # --- signs of life -------------------------------------------------------------------------------------------------
+    # --- signs of life --------------------------------------------------------------------------------------
 
     def _check(self) -> None:
         self._checks += 1

@@ -1,6 +1,7 @@
 """The values of a description: placeholders such as `{room}`, patterns that answers must match, and paths into answers.
 
-Placeholders are filled in after the TOML was parsed and before the JSON is encoded, so a value is always text and never syntax.
+Placeholders are filled in after the TOML was parsed and before the JSON is encoded, so a value is always text
+and never syntax.
 """
 
 import re
@@ -44,7 +45,10 @@ def strings(template: Any) -> Iterator[str]:
 
 
 def fill(template: Any, values: Values) -> Any:
-    """Replace the placeholders in all strings of a value. A string that is one placeholder takes the type of its value."""
+    """Replace the placeholders in all strings of a value.
+
+    A string that is one placeholder takes the type of its value.
+    """
     if isinstance(template, dict):
         return {
             fill_text(key, values) if "{" in key else key: fill(part, values)
@@ -93,10 +97,10 @@ def fill_url(template: str, values: Values) -> str:
 def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
     """Return True if a document contains a pattern.
 
-    A table matches an object that has at least its keys, and a list matches a list that begins with its items. A string with
-    placeholders matches their values, also if the chat has turned a number into text or back. If `values` is None, it matches anything.
-    If the whole pattern is a text, as for a protocol of lines, each `*` in it stands for any text.
-    A table or a list also matches a string that holds such JSON.
+    A table matches an object that has at least its keys, and a list matches a list that begins with its
+    items. A string with placeholders matches their values, also if the chat has turned a number into text or
+    back. If `values` is None, it matches anything. If the whole pattern is a text, as for a protocol of
+    lines, each `*` in it stands for any text. A table or a list also matches a string that holds such JSON.
     """
     if not (isinstance(pattern, str) and isinstance(document, str)):
         return _contains(pattern, document, values)
@@ -106,7 +110,10 @@ def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
 
 
 def _has_pieces(text: str, pieces: list[str]) -> bool:
-    """Return whether a text is these pieces with anything between them. Unlike a regular expression, this takes linear time."""
+    """Return whether a text is these pieces with anything between them.
+
+    Unlike a regular expression, this takes linear time.
+    """
     if len(pieces) == 1:
         return text == pieces[0]
     first, *middle, last = pieces
@@ -142,7 +149,10 @@ def _contains(pattern: Any, document: Any, values: Values | None) -> bool:
 
 
 def part_with(pattern: Any, name: str) -> Any:
-    """Return a pattern without the keys of its tables that lack a placeholder. None if the whole pattern lacks it."""
+    """Return a pattern without the keys of its tables that lack a placeholder.
+
+    None if the whole pattern lacks it.
+    """
     if name not in placeholders(pattern):
         return None
     if not isinstance(pattern, dict):

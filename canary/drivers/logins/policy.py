@@ -1,13 +1,15 @@
 """Decides whether a login, a registration or a new session may be attempted now.
 
-A chat locks an account, or bans an address, after a few wrong passwords. So a refusal starts a pause, which ends early only if the
-secret changes. One refusal does not show whether the account, the node or the secret is at fault. So refusals in a row are counted
-for each of the three, and the pause spreads from the account to its node, and from there to all nodes.
+A chat locks an account, or bans an address, after a few wrong passwords. So a refusal starts a pause, which
+ends early only if the secret changes. One refusal does not show whether the account, the node or the secret
+is at fault. So refusals in a row are counted for each of the three, and the pause spreads from the account to
+its node, and from there to all nodes.
 
 An agent keeps the pauses in its journal. A password that has never worked is probably mistyped, and gets
 only three attempts in all its runs.
 
-A token locks no account, and a faulty node may refuse a valid one. Its pauses are short, and concern one user at one node.
+A token locks no account, and a faulty node may refuse a valid one. Its pauses are short, and concern one user
+at one node.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -28,14 +30,19 @@ from canary.drivers.net.stopwatch import own_wait
 from canary.events.passwords import LoginScope, Passwords, StoredPause
 
 PASSWORD_PAUSES_S = (45.0, 180.0, 720.0, 2880.0, 3900.0)
-"""The pauses after refusals in a row. The first ends before the agent reports itself as blind, so a single wrong answer alerts no
-operator. The last is repeated, and is longer than the hour for which ejabberd remembers a failed login."""
+"""The pauses after refusals in a row. The first ends before the agent reports itself as blind, so a single
+wrong answer alerts no operator. The last is repeated, and is longer than the hour for which ejabberd
+remembers a failed login.
+"""
 NODE_REFUSALS, SHARD_REFUSALS = 2, 5
 """The refusals in a row after which no account tries the password at that node, and at any node."""
 ATTEMPTS_MAX = 3
 """For a password that has never worked."""
 EVIDENCE_S = 60.0
-"""For this time after a refusal, a login that is held back fails with the chat's answer. Later the chat may have recovered."""
+"""For this time after a refusal, a login that is held back fails with the chat's answer.
+
+Later the chat may have recovered.
+"""
 
 TOKEN_PAUSE_MAX_S = 16.0
 """The longest pause after a refused token. The end of an incident is noticed this much later."""
@@ -43,7 +50,9 @@ TOKEN_PAUSE_MAX_S = 16.0
 ACCOUNT_WAIT_S = 3.0
 """How long a login waits for another one of the same account. It must leave time within the 5 s of a call."""
 NODE_WAIT_S = 1.0
-"""How long a login waits for those of other accounts at its node, and how long a success lets them all run at once."""
+"""How long a login waits for those of other accounts at its node, and how long a success lets them all run at
+once.
+"""
 
 
 @dataclass(slots=True)
@@ -88,11 +97,11 @@ def _is_unauthorized(error: AttachError) -> bool:
 class LoginPolicy:
     """The pauses of one shard. A driver puts each attempt into a block of `password`, `token` or `limited`.
 
-    During a pause the block does not run. It raises the chat's last answer if that is recent and more than a single event, so that
-    an outage of the login still counts against the chat. Otherwise it raises LoginHeld.
+    During a pause the block does not run. It raises the chat's last answer if that is recent and more than a
+    single event, so that an outage of the login still counts against the chat. Otherwise it raises LoginHeld.
 
-    `settings` are what the login depends on besides the shard's secret and options. A change of any of them ends the pauses.
-    Their `repr` must be the same in each process.
+    `settings` are what the login depends on besides the shard's secret and options. A change of any of them
+    ends the pauses. Their `repr` must be the same in each process.
     """
 
     def __init__(self, shard: Shard, settings: object = None) -> None:
@@ -165,7 +174,7 @@ class LoginPolicy:
             raise LoginHeld(f"{remedy}: {answers[-1]}", PASSWORD_PAUSES_S[0], code=LOGIN)
         raise Unauthorized(answers[-1], remedy, code=LOGIN)
 
-    # --- limits ----------------------------------------------------------------------------------------------------
+    # --- limits ---------------------------------------------------------------------------------------------
 
     def limited(self, kind: str, url: str, user: str = "") -> AbstractContextManager[None]:
         """Run a block unless the chat at `url` has asked to wait with this `kind` of request, such as `registration`.
@@ -175,11 +184,14 @@ class LoginPolicy:
         """
         return self._memory.limits.setdefault(kind, Limit(kind)).respected(_node_at(url), user)
 
-    # --- tokens ----------------------------------------------------------------------------------------------------
+    # --- tokens ---------------------------------------------------------------------------------------------
 
     @contextmanager
     def token(self, user: str, url: str) -> Iterator[None]:
-        """Run a block that opens a session with a token. Unauthorized starts a pause, and limits apply as in `limited`."""
+        """Run a block that opens a session with a token.
+
+        Unauthorized starts a pause, and limits apply as in `limited`.
+        """
         key, refusals = (user, _node_at(url)), 0
         if key in self._tokens:
             fingerprint, pause = self._tokens[key]
@@ -197,7 +209,7 @@ class LoginPolicy:
             raise
         self._tokens.pop(key, None)
 
-    # --- passwords -------------------------------------------------------------------------------------------------
+    # --- passwords ------------------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def password(
@@ -207,10 +219,11 @@ class LoginPolicy:
         is_refusal: Callable[[AttachError], bool] = _is_unauthorized,
         is_proof: bool = True,
     ) -> AsyncIterator[None]:
-        """Run a block that presents the shard's secret as the password of `account`. Limits apply as in `limited`.
+        """Run a block that presents the shard's secret as the password of `account`.
 
-        An error for which `is_refusal` is true starts a pause. Unset `is_proof` if the chat answers a wrong password like the
-        right one, and call `record_success` or `record_refusal` when the result is known.
+        Limits apply as in `limited`. An error for which `is_refusal` is true starts a pause. Unset `is_proof`
+        if the chat answers a wrong password like the right one, and call `record_success` or `record_refusal`
+        when the result is known.
         """
         self._require_no_pause(account, url)
         async with self._account_turn(account, url), self._node_turn(url):
@@ -245,7 +258,10 @@ class LoginPolicy:
             raise Unauthorized(str(pause.error), remedy, code=LOGIN)
 
     def record_success(self, account: str, url: str) -> None:
-        """End the pauses of the account, of its node and of the shard. Other accounts that were refused keep theirs."""
+        """End the pauses of the account, of its node and of the shard.
+
+        Other accounts that were refused keep theirs.
+        """
         self._accepted_at[url], self._memory.has_accepted = trio.current_time(), True
         self._record.accepted.add(digest(self._shard.secret.reveal()))
         self._record.refusals.pop(self._fingerprint(), None)
@@ -288,7 +304,10 @@ class LoginPolicy:
         if (evidence := self._recent_evidence(account, url)) is not None:
             raise evidence.as_unsent()
         longest = max(running, key=lambda pause: pause.left_s)
-        reason = f"canary pauses this login for {longest.lasts_s:.0f} s or until the secret changes, so that no account is locked"
+        reason = (
+            f"canary pauses this login for {longest.lasts_s:.0f} s or until the secret changes, "
+            "so that no account is locked"
+        )
         raise LoginHeld(f"{reason}: {longest.error}", longest.left_s, code=LOGIN)
 
     def _recent_evidence(self, account: str, url: str) -> AttachError | None:

@@ -1,7 +1,7 @@
 """Decides whether a refused call means that a login has expired.
 
-Chats refuse an expired login in many forms, and a failing chat uses the same ones. So the form proves little. The login is renewed
-once, and if the same kind of call fails with the new login too, the chat is at fault.
+Chats refuse an expired login in many forms, and a failing chat uses the same ones. So the form proves little.
+The login is renewed once, and if the same kind of call fails with the new login too, the chat is at fault.
 
 Behind a load balancer, the new login may succeed only because it reaches another node. So the old one is
 tried once more before that. If it works, it has not expired, and the refusal counts.
@@ -17,7 +17,10 @@ from canary.drivers.logins.limits import short_pause_s
 FRESH_S = 10.0
 """A login of this age has not expired. It is also the shortest time between two renewals that do not help."""
 EARLY_EVERY_S = 300.0
-"""A login may end early, for example at a restart of the chat. More often than this, such a refusal is the chat's failure."""
+"""A login may end early, for example at a restart of the chat.
+
+More often than this, such a refusal is the chat's failure.
+"""
 
 
 @dataclass(slots=True)
@@ -31,16 +34,21 @@ class _Doubt:
 
 
 class Renewal:
-    """The successive logins of one user. The driver logs in whenever `number` has changed, and reports each answer of the chat.
+    """The successive logins of one user.
 
-    `call` names a kind of call, such as `send`. Each kind is judged alone, because a chat may accept a login for one and fail at another.
+    The driver logs in whenever `number` has changed, and reports each answer of the chat. `call` names a kind
+    of call, such as `send`. Each kind is judged alone, because a chat may accept a login for one and fail at
+    another.
     """
 
     def __init__(self) -> None:
         self.number = 0
         """The number of the login that calls must use."""
         self.is_optional = False
-        """True if the last renewal follows one that did not help. If it is held back, calls use the old login, and failures count."""
+        """True if the last renewal follows one that did not help.
+
+        If it is held back, calls use the old login, and failures count.
+        """
         self._began_at = trio.current_time()
         self._life_s = 0.0
         """The highest age at which the chat has accepted a login."""
@@ -78,11 +86,12 @@ class Renewal:
         return number == self.number and call in self._reusable and call not in self._doubts
 
     def refused(self, call: str, number: int, *, hides_failure: bool = False) -> bool:
-        """Record that the chat refused a call with the login `number`. Return True if expiry may explain that.
+        """Record that the chat refused a call with the login `number`.
 
-        Set `hides_failure` if the call cannot be repeated, and the answer does not name the login as the cause. A chat that fails
-        now and then must not be excused each time, so such a refusal needs a login that is about as old as those that
-        have worked, or must be the second in a row.
+        Return True if expiry may explain that. Set `hides_failure` if the call cannot be repeated, and the
+        answer does not name the login as the cause. A chat that fails now and then must not be excused each
+        time, so such a refusal needs a login that is about as old as those that have worked, or must be the
+        second in a row.
         """
         now = trio.current_time()
         if (doubt := self._doubts.get(call)) is not None:

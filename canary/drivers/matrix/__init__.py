@@ -1,8 +1,9 @@
 """Driver for Matrix's client-server API: one long-polled `/sync` for each canary, and REST calls for the rest.
 
-A homeserver may consist of several processes that inform each other of new events. A process that no longer gets this
-information still answers, from old data. So an answer without a heartbeat proves that the heartbeat is missing only
-if it contains a newer one of the same sender. Otherwise the driver reports the heartbeat in `Found.unknown`.
+A homeserver may consist of several processes that inform each other of new events. A process that no longer
+gets this information still answers, from old data. So an answer without a heartbeat proves that the heartbeat
+is missing only if it contains a newer one of the same sender. Otherwise the driver reports the heartbeat in
+`Found.unknown`.
 """
 
 from collections.abc import AsyncIterator
@@ -58,8 +59,8 @@ CAPABILITIES: Capabilities = Capabilities(
         Option("admin_url", "The address of `/_synapse/admin`, if workers run that do not serve it.", ""),
         Option(
             "router_url",
-            "The address of the proxy that routes each call to its worker. Probes use it for the calls that only one process answers: "
-            "typing, receipts, media, pushers and logouts. By default `admin_url`.",
+            "The address of the proxy that routes each call to its worker. Probes use it for the calls that "
+            "only one process answers: typing, receipts, media, pushers and logouts. By default `admin_url`.",
             "",
         ),
         Option(
@@ -67,21 +68,24 @@ CAPABILITIES: Capabilities = Capabilities(
         ),
         Option(
             "rooms",
-            "`pairs` if each node is a homeserver of its own: each pair of them then has its own rooms, and `home` is not needed. "
-            "`shared`: all test clients are in the same rooms.",
+            "`pairs` if each node is a homeserver of its own: each pair of them then has its own rooms, "
+            "and `home` is not needed. `shared`: all test clients are in the same rooms.",
             SHARED,
             choices=(SHARED, PAIRS),
         ),
         Option(
             "login",
-            "What the secret is: `secret` for the `registration_shared_secret`, or `tokens` for a list of access tokens.",
+            (
+                "What the secret is: `secret` for the `registration_shared_secret`, "
+                "or `tokens` for a list of access tokens."
+            ),
             "secret",
             choices=("secret", "tokens"),
         ),
         Option(
             "sessions",
-            "A directory in which the driver keeps the access tokens of its logins. A restart then needs no new logins, "
-            "of which Synapse allows only a few.",
+            "A directory in which the driver keeps the access tokens of its logins. "
+            "A restart then needs no new logins, of which Synapse allows only a few.",
             "",
             initial="canary-sessions",
         ),
@@ -99,7 +103,10 @@ CAPABILITIES: Capabilities = Capabilities(
     notices=NOTICES,
     secrets=SECRETS,
     deletes_probes=False,  # a redaction is one more event
-    clean_up="on a single Synapse, set `keep_heartbeats` and give an administrator's access token in `admin_token_env`",
+    clean_up=(
+        "on a single Synapse, set `keep_heartbeats` and give an administrator's access token in "
+        "`admin_token_env`"
+    ),
 )
 
 

@@ -217,7 +217,7 @@ REQUESTS: Mapping[type[probes.Action], Callable[[Any, ActionContext], MatrixRequ
 """The other actions take no request or several: see `MatrixProbes`."""
 
 
-# --- answers ---------------------------------------------------------------------------------------------------------
+# --- answers ------------------------------------------------------------------------------------------------
 
 
 class _SentEvent(msgspec.Struct):
@@ -263,7 +263,10 @@ class Decodable(Protocol):
 
 
 def result_of(action: probes.Action, context: ActionContext, answer: Decodable) -> dict[str, Any]:
-    """Return the fields of `Performed` that follow from the JSON answer to an action. Raises as `answer.decoded` does."""
+    """Return the fields of `Performed` that follow from the JSON answer to an action.
+
+    Raises as `answer.decoded` does.
+    """
     match action:
         case probes.Post() | probes.PostDirect() | probes.Reply():
             return {"ref": answer.decoded(_SentEvent).event_id}
@@ -285,7 +288,10 @@ def result_of(action: probes.Action, context: ActionContext, answer: Decodable) 
 
 
 def switched_off(response: httpx.Response, request: MatrixRequest) -> FunctionOff | None:
-    """Return the error for an answer by which the homeserver does not offer or permit a call. None for any other answer."""
+    """Return the error for an answer by which the homeserver does not offer or permit a call.
+
+    None for any other answer.
+    """
     problem = problem_of(response)
     if problem.status == 400 and request.off_remedy:
         return FunctionOff(problem.text, request.off_remedy)

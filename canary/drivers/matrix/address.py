@@ -1,7 +1,7 @@
 """Finds the address of a Matrix homeserver: the configured one, or that to which its domain delegates.
 
-Users know a homeserver by its name, such as `https://example.org`. If the server there is none itself, its document
-`/.well-known/matrix/client` names the address of the client-server API.
+Users know a homeserver by its name, such as `https://example.org`. If the server there is none itself, its
+document `/.well-known/matrix/client` names the address of the client-server API.
 """
 
 from typing import Any
@@ -39,14 +39,16 @@ def is_from_page(url: httpx.URL) -> bool:
 async def find_homeserver(canary: Canary, calls: Calls) -> str:
     """Return the base URL of the homeserver's API for `canary.url`.
 
-    It is that address itself if a homeserver answers there, whatever its domain delegates to. Raises WrongProtocol if there
-    is no homeserver, AttachError if no server answers, and OwnFault if this machine could not connect.
+    It is that address itself if a homeserver answers there, whatever its domain delegates to. Raises
+    WrongProtocol if there is no homeserver, AttachError if no server answers, and OwnFault if this machine
+    could not connect.
     """
     if await _is_homeserver(canary, calls):
         return canary.url
     if canary.entry:  # the addresses of another name would not be those of the nodes
         raise WrongProtocol(
-            f"{canary.url} is no Matrix homeserver; with `address_per_node`, give the name of the homeserver's nodes"
+            f"{canary.url} is no Matrix homeserver; with `address_per_node`, "
+            "give the name of the homeserver's nodes"
         )
     where = str(httpx.URL(canary.url).join(WELL_KNOWN))
     response = await _get_document(canary, calls, where)

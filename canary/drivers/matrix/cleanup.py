@@ -1,7 +1,8 @@
 """Removes the rooms and files of probes, as far as Matrix allows.
 
-A user can only leave and forget a room, and cannot delete a file. With the shard's `admin_token`, Synapse's admin API deletes both.
-Any user can copy the mark by which a sweep finds a room. So a room is deleted only if the user created it and no other user wrote in it.
+A user can only leave and forget a room, and cannot delete a file. With the shard's `admin_token`, Synapse's
+admin API deletes both. Any user can copy the mark by which a sweep finds a room. So a room is deleted only if
+the user created it and no other user wrote in it.
 """
 
 from urllib.parse import quote
@@ -17,7 +18,10 @@ from canary.drivers.probes import FIELD
 ADMIN = "/_synapse/admin"
 
 EVENTS_MAX = 100
-"""The number of events that are read of a room before it is deleted. The room of a probe has about a dozen."""
+"""The number of events that are read of a room before it is deleted.
+
+The room of a probe has about a dozen.
+"""
 
 
 class _RoomEvent(msgspec.Struct):
@@ -45,7 +49,10 @@ def has_admin(account: Account) -> bool:
 
 
 async def remove_room(account: Account, room: str) -> None:
-    """Delete a room for all its members if there is an administrator. Else leave and forget it, which is one event of the user."""
+    """Delete a room for all its members if there is an administrator.
+
+    Else leave and forget it, which is one event of the user.
+    """
     if has_admin(account):
         # 400: its deletion is under way.
         await send(account, as_admin(account, "DELETE", f"/v2/rooms/{quote(room, safe='')}"), allowed=[400])
@@ -82,7 +89,8 @@ async def _is_only_author(account: Account, room: str) -> bool:
     """Return True if the user has created the room, and other users have at most joined and left it."""
     call = MatrixRequest("GET", in_room(room, "messages"), query={"dir": "b", "limit": str(EVENTS_MAX)})
     events = (await send(account, call)).decoded(_RoomEvents).chunk
-    # The creation is the first event, so a page that has it has all. Its `sender` is the creator in every room version.
+    # The creation is the first event, so a page that has it has all. Its `sender` is the creator in every
+    # room version.
     creators = {event.sender for event in events if event.type == "m.room.create"}
     authors = {event.sender for event in events if event.type != "m.room.member"}
     return creators == authors == {account.name}
@@ -101,7 +109,10 @@ async def invited_to(account: Account, room: str) -> list[str]:
 
 
 async def old_files(account: Account, before_wall: float) -> list[str]:
-    """Return up to 100 files that the user's probes uploaded before a Unix time. None are known without an administrator."""
+    """Return up to 100 files that the user's probes uploaded before a Unix time.
+
+    None are known without an administrator.
+    """
     if not has_admin(account):
         return []
     call = as_admin(account, "GET", f"/v1/users/{quote(account.name, safe='')}/media")

@@ -52,11 +52,17 @@ from canary.drivers.tokens import IssuedTokens
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Stamp, sender_of
 
 FEW_ROOMS = 2
-"""Without probes, so many rooms are simply joined at each start. More need `Rooms`, which keeps within the rate limits."""
+"""Without probes, so many rooms are simply joined at each start.
+
+More need `Rooms`, which keeps within the rate limits.
+"""
 ACCEPTED_MAX = 4096
 """The number of heartbeats whose event id is kept: as many as the judges keep open."""
 SEARCH_PAGE = 20
-"""Messages in one page of a search. It reads the messages of one sender, and the heartbeat is among the newest of them."""
+"""Messages in one page of a search.
+
+It reads the messages of one sender, and the heartbeat is among the newest of them.
+"""
 
 States = dict[HeartbeatId, bool | None]
 """Whether each heartbeat is there. None: the answer does not prove it either way."""
@@ -95,17 +101,20 @@ class MatrixDriver(MatrixProbes):
         self._accepted_max = accepted_max
         self._accounts: dict[CanaryName, Account] = {}
         self._elsewhere: dict[tuple[CanaryName, str], Account] = {}
-        """With `users`: the accounts as they were last used at another configured address than their first."""
+        """With `users`: the accounts as they were last used at another configured address than their
+        first.
+        """
         self._addresses: dict[str, str] = {}
         """Configured address -> address of the homeserver there."""
         self._accepted: dict[tuple[HeartbeatId, str], str] = {}
         """Heartbeat and room -> the event id that the homeserver gave it."""
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
-        """Create the users and rooms. Canaries whose server does not answer are skipped: `attach` prepares them later.
+        """Create the users and rooms.
 
-        Raises AttachError if no server answers, OwnFault if this machine could not connect, and Unauthorized or
-        WrongProtocol if a server rejects a canary or is no homeserver.
+        Canaries whose server does not answer are skipped: `attach` prepares them later. Raises AttachError if
+        no server answers, OwnFault if this machine could not connect, and Unauthorized or WrongProtocol if a
+        server rejects a canary or is no homeserver.
         """
         if self._has_pairs:
             # In the order of the nodes, because the first node of a pair creates its rooms.
@@ -123,7 +132,10 @@ class MatrixDriver(MatrixProbes):
             await self.close_user(user)
 
     async def remove_heartbeats(self, asker: Canary, before_wall: float, others: Sequence[str] = ()) -> None:
-        """Implement `HeartbeatRemoval`, also for the messages of probes. It needs the shard's `admin_token`."""
+        """Implement `HeartbeatRemoval`, also for the messages of probes.
+
+        It needs the shard's `admin_token`.
+        """
         account = await self._logged_in(asker)
         accounts = list(self._accounts.values())
         rooms = {room for member in accounts for room in member.rooms.values()}
@@ -186,11 +198,12 @@ class MatrixDriver(MatrixProbes):
         return Accepted(at, node, build_of(response), message_id=clean_name(event_id))
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
-        """Return which of these heartbeats the homeservers have stored. Raises LookFailed if there is no usable answer.
+        """Return which of these heartbeats the homeservers have stored.
 
-        A heartbeat is requested by the event id that it got when it was accepted. Without one, it is searched for among the
-        messages of its sender. The asker's homeserver is asked first. If it lacks one that another homeserver accepted,
-        that one is asked too: a heartbeat that it has is not lost, but stranded.
+        Raises LookFailed if there is no usable answer. A heartbeat is requested by the event id that it got
+        when it was accepted. Without one, it is searched for among the messages of its sender. The asker's
+        homeserver is asked first. If it lacks one that another homeserver accepted, that one is asked too: a
+        heartbeat that it has is not lost, but stranded.
         """
         account = self._account(asker)
         states: States = {}
@@ -223,10 +236,11 @@ class MatrixDriver(MatrixProbes):
             states |= await self._search(account, room, others)
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
-        """Return which of these heartbeats a client gets when it reconnects. Raises LookFailed if there is no usable answer.
+        """Return which of these heartbeats a client gets when it reconnects.
 
-        `since_wall` is ignored, because Matrix takes a position in the event stream and no time. The request has the last
-        position that was recorded before the oldest heartbeat.
+        Raises LookFailed if there is no usable answer. `since_wall` is ignored, because Matrix takes a
+        position in the event stream and no time. The request has the last position that was recorded before
+        the oldest heartbeat.
         """
         account = self._account(asker)
         position = account.position_before(min(heartbeat.due_at for heartbeat in heartbeats))
@@ -351,7 +365,10 @@ class MatrixDriver(MatrixProbes):
         return replace(canary, url=self._addresses[canary.url])
 
     async def _at_address_of(self, canary: Canary, account: Account) -> Account:
-        """Return the account with the address of `canary`. A second login there would use up the homeserver's limit."""
+        """Return the account with the address of `canary`.
+
+        A second login there would use up the homeserver's limit.
+        """
         there = await self._at_homeserver(canary)
         if there.url == account.canary.url:
             return account
@@ -389,7 +406,10 @@ class MatrixDriver(MatrixProbes):
         return [_joined_room(account, room.name) for room in rooms]
 
     def _origin(self, asker: Account, heartbeat: Heartbeat) -> Account | None:
-        """Return a member's account on the homeserver that accepted the heartbeat. None if that is the asker's, or is not known."""
+        """Return a member's account on the homeserver that accepted the heartbeat.
+
+        None if that is the asker's, or is not known.
+        """
         origin = self._accounts.get(heartbeat.sender)
         if origin is None and (node := node_of_sender(self._shard, heartbeat.sender)):
             # The sender runs in another agent.
@@ -411,7 +431,8 @@ class MatrixDriver(MatrixProbes):
     def _user_ids(self, heartbeats: Iterable[Heartbeat]) -> list[str]:
         senders = {heartbeat.sender for heartbeat in heartbeats}
         known = [self._accounts[sender].name for sender in senders if sender in self._accounts]
-        # An empty filter selects all users. It is needed if a sender is not one of this driver's, or may have lent its heartbeat.
+        # An empty filter selects all users. It is needed if a sender is not one of this driver's, or may have
+        # lent its heartbeat.
         return known if len(known) == len(senders) and not self._shard.users else []
 
 
@@ -419,8 +440,9 @@ class MatrixDriver(MatrixProbes):
 async def _joining_on(home: str, account: Account, channels: Sequence[str]) -> AsyncIterator[None]:
     """Handle the failure of a block that joins rooms on the homeserver `home`, if that is not the account's own.
 
-    Such a join needs federation, even if the user is in the room already. In that case the failure is ignored, so that an agent can start
-    while federation is broken. Otherwise RemoteRoomError is raised, or AttachError if the account's own homeserver fails too.
+    Such a join needs federation, even if the user is in the room already. In that case the failure is
+    ignored, so that an agent can start while federation is broken. Otherwise RemoteRoomError is raised, or
+    AttachError if the account's own homeserver fails too.
     """
     try:
         yield
@@ -507,7 +529,7 @@ def _accepted_event_id(response: httpx.Response) -> str:
     return decode_acknowledgement(response, _Sent, CHAT, lambda response: problem_of(response).text).event_id
 
 
-# --- a heartbeat inside an event -------------------------------------------------------------------------------------
+# --- a heartbeat inside an event ----------------------------------------------------------------------------
 
 
 def _event_content(heartbeat: Heartbeat, fleet: str, period_s: float) -> dict[str, Any]:

@@ -18,7 +18,10 @@ from canary.events import ErrorClass, ErrorCode
 CHAT = "Matrix"
 
 WAIT_MIN_S, WAIT_MAX_S = 0.5, 60.0
-"""The shortest and the longest wait after a rate limit. An answer may ask for no wait at all, or for hours."""
+"""The shortest and the longest wait after a rate limit.
+
+An answer may ask for no wait at all, or for hours.
+"""
 
 TOKEN_REFUSED = ("M_UNKNOWN_TOKEN", "M_MISSING_TOKEN")
 
@@ -32,14 +35,20 @@ LIMITED_CALLS = {
 
 REMEDIES = {
     "M_FORBIDDEN": "check that the secret of shard `{shard}` is the homeserver's `registration_shared_secret`",
-    "M_USER_IN_USE": "the user was created with another secret than that of shard `{shard}`; restore that secret, or rename the region, which is part of the user's name",
+    "M_USER_IN_USE": (
+        "the user was created with another secret than that of shard `{shard}`; restore that secret, "
+        "or rename the region, which is part of the user's name"
+    ),
     "M_USER_DEACTIVATED": "this user was deactivated on the homeserver; activate it again",
 }
 """Matrix error code of a rejected login or registration -> what the operator must do."""
 
 
 class RateLimited(LookFailed):
-    """Raised when the homeserver rejects a request because there were too many. `again_s`: seconds to wait."""
+    """Raised when the homeserver rejects a request because there were too many.
+
+    `again_s`: seconds to wait.
+    """
 
     def __init__(self, reason: str, again_s: float) -> None:
         super().__init__(reason, code=http_code(429))
@@ -109,9 +118,10 @@ def decode_success(
 ) -> T:
     """Return the JSON body of a successful answer, decoded as `kind`.
 
-    `remedies` maps Matrix error codes to what the operator must do; the shard's name replaces `{shard}` in them. Raises
-    Unauthorized, with the remedy, for an error with such a code; WrongProtocol if the answer does not come from a
-    homeserver or is not of type `kind`; TooManyLogins for a rate limit; and AttachError for any other error.
+    `remedies` maps Matrix error codes to what the operator must do; the shard's name replaces `{shard}` in
+    them. Raises Unauthorized, with the remedy, for an error with such a code; WrongProtocol if the answer
+    does not come from a homeserver or is not of type `kind`; TooManyLogins for a rate limit; and AttachError
+    for any other error.
     """
     where = str(response.request.url.copy_with(query=None))
     if response.is_success:

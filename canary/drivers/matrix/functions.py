@@ -1,12 +1,24 @@
-"""The functions that the driver probes, and what each takes. The shortest periods follow from `canary.drivers.matrix.limits`."""
+"""The functions that the driver probes, and what each takes.
+
+The shortest periods follow from `canary.drivers.matrix.limits`.
+"""
 
 from canary.capabilities import Support
 
 HS_TOKEN, AS_TOKEN, ADMIN_TOKEN = "hs_token", "as_token", "admin_token"
 SECRETS = {
-    HS_TOKEN: "The `hs_token` of the application service `canary`, through which the homeserver sends webhooks to the agent.",
-    AS_TOKEN: "Its `as_token`. With it, canary ends the pause that Synapse makes after webhooks that no agent has received.",
-    ADMIN_TOKEN: "The access token of a server administrator. With it, canary deletes the rooms and files that its probes create, and with `keep_heartbeats` its old messages.",
+    HS_TOKEN: (
+        "The `hs_token` of the application service `canary`, "
+        "through which the homeserver sends webhooks to the agent."
+    ),
+    AS_TOKEN: (
+        "Its `as_token`. With it, canary ends the pause that Synapse makes after webhooks that no agent "
+        "has received."
+    ),
+    ADMIN_TOKEN: (
+        "The access token of a server administrator. With it, canary deletes the rooms and files that its "
+        "probes create, and with `keep_heartbeats` its old messages."
+    ),
 }
 
 _MEMBERSHIP = Support(period_min_s=360)
@@ -34,7 +46,10 @@ SUPPORT = {
     "catch_up": Support(),
     "idle_session": Support(),
     "push": Support(
-        "the agent's address, if it is private, must be in Synapse's `ip_range_whitelist`, which lets any user make Synapse call it",
+        (
+            "the agent's address, if it is private, must be in Synapse's `ip_range_whitelist`, "
+            "which lets any user make Synapse call it"
+        ),
         needs_listener=True,
     ),
     "webhook": Support(

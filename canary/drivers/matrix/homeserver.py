@@ -38,8 +38,8 @@ from canary.events import UNKNOWN, Canary
 POLL_S = 2.0
 """How long the homeserver may hold back the answer to a `/sync` if there is no news.
 
-The answer is also the sign of life without which a missing heartbeat does not count, so it must arrive well within
-the pause allowance.
+The answer is also the sign of life without which a missing heartbeat does not count, so it must arrive well
+within the pause allowance.
 """
 POLL_PATIENCE_S = 110.0
 """How long matrix-js-sdk waits for the answer to a `/sync`."""
@@ -48,7 +48,10 @@ NEWS_MAX = 50
 PAGE, PAGES_MAX = 100, 100
 """Messages in one page, and the maximum number of pages: together the traffic of a busy room in one hour."""
 PAGE_WAIT_MAX_S = 1.0
-"""A page is requested once more if a rate limit asks for no longer a wait. Dendrite allows a user 20 pages in 0.5 s."""
+"""A page is requested once more if a rate limit asks for no longer a wait.
+
+Dendrite allows a user 20 pages in 0.5 s.
+"""
 READ_BYTES_MAX = 32 * 2**20
 """The maximum size of all pages of one search. A heartbeat has some 2 kB."""
 POSITION_EVERY_S, POSITIONS_MAX = 1.0, 900
@@ -57,25 +60,37 @@ KEEP_MS = 24 * 3600 * 1000
 """A homeserver with `retention` enabled deletes heartbeats after a day."""
 RETENTION = {"type": "m.room.retention", "content": {"max_lifetime": KEEP_MS}}
 REPEATED_S = 150.0
-"""The timeout of two requests is the same only after this time. Synapse repeats its answer to an identical request for two minutes."""
+"""The timeout of two requests is the same only after this time.
+
+Synapse repeats its answer to an identical request for two minutes.
+"""
 NO_ROOMS = '{"room":{"rooms":[]},"presence":{"types":[]},"account_data":{"types":[]}}'
 """The filter with which Synapse answers `/sync` without reading any room."""
 JOIN_S = 15.0
-"""How long to wait for a room that others are joining: Synapse lets ten users join at once, then one a second."""
+"""How long to wait for a room that others are joining: Synapse lets ten users join at once, then one a
+second.
+"""
 LISTED_S, LISTED_EVERY_S = 5.0, 0.5
-"""How long and how often to ask for a room that `/sync` omits. Synapse lists a room of another homeserver only when it has all its state."""
+"""How long and how often to ask for a room that `/sync` omits.
+
+Synapse lists a room of another homeserver only when it has all its state.
+"""
 
 
 class MatrixEvent(msgspec.Struct, frozen=True, gc=False):
     """An event in a Matrix room, such as a message.
 
-    The fields are not validated: users can write anything in `content`, and one odd event must not hide the others.
+    The fields are not validated: users can write anything in `content`, and one odd event must not hide the
+    others.
     """
 
     content: Any = None
     type: Any = ""
     redacts: Any = None
-    """Of a redaction in a room before version 11: the id of the redacted event. Later versions have it in `content`."""
+    """Of a redaction in a room before version 11: the id of the redacted event.
+
+    Later versions have it in `content`.
+    """
     sender: Any = ""
 
 
@@ -115,7 +130,10 @@ class Account(MatrixLogin):
         return self.name.partition(":")[2]
 
     def at(self, canary: Canary) -> "Account":
-        """Return a copy with the same token and rooms for another address of the homeserver. It renews the token only if it is refused."""
+        """Return a copy with the same token and rooms for another address of the homeserver.
+
+        It renews the token only if it is refused.
+        """
         return replace(self, canary=canary, _renew_at=inf, _positions=self._positions.copy())
 
     def request(
@@ -139,14 +157,15 @@ class Account(MatrixLogin):
             return False
         return not self.refusing.blames(self.node_of(response), problem_of(response).text, call)
 
-    # --- rooms: raises AttachError or OwnFault -----------------------------------------------------------------------
+    # --- rooms: raises AttachError or OwnFault --------------------------------------------------------------
 
     async def join(self, channel: str, home: str, settings: Mapping[str, Any] | None = None) -> None:
-        """Join the Matrix room of a channel, or create the room if it does not exist. Store its id in `rooms`.
+        """Join the Matrix room of a channel, or create the room if it does not exist.
 
-        The room's alias is `#CHANNEL:HOME`, with `-` for each colon in the channel. `home` is the name of the
-        homeserver on which the room is created, and `settings` replace those of a room for heartbeats in `/createRoom`. Raises
-        AttachError if the homeserver refuses or does not answer, and OwnFault if this machine could not connect.
+        Store its id in `rooms`. The room's alias is `#CHANNEL:HOME`, with `-` for each colon in the channel.
+        `home` is the name of the homeserver on which the room is created, and `settings` replace those of a
+        room for heartbeats in `/createRoom`. Raises AttachError if the homeserver refuses or does not answer,
+        and OwnFault if this machine could not connect.
         """
         alias = f"/join/{quote(f'#{_alias_name(channel)}:{home}')}"
         response = await self._join(alias)
@@ -170,7 +189,10 @@ class Account(MatrixLogin):
         return joined.status_code == 404
 
     async def recall_rooms(self, channels: Collection[str]) -> None:
-        """Store in `rooms` those rooms of these channels that the user is in already. This needs no other homeserver."""
+        """Store in `rooms` those rooms of these channels that the user is in already.
+
+        This needs no other homeserver.
+        """
         by_alias = {f"#{_alias_name(channel)}": channel for channel in channels}
         for room in await self.joined_rooms():
             response = await self._attach("GET", f"/rooms/{quote(room)}/state/m.room.canonical_alias")
@@ -203,10 +225,10 @@ class Account(MatrixLogin):
     async def begin(self, is_brief: bool = False) -> NewEvents:
         """Return the newest position in the account's event stream, from which a new session reads.
 
-        Everything that is sent from now on comes after it. The result names every room of the account, without events.
-        With `is_brief` the rooms are listed by another call, because each takes the server milliseconds in a first `/sync`.
-        Raises AttachError if the homeserver refuses or does not answer, or if the account is no longer in its rooms, and
-        OwnFault if this machine could not connect.
+        Everything that is sent from now on comes after it. The result names every room of the account,
+        without events. With `is_brief` the rooms are listed by another call, because each takes the server
+        milliseconds in a first `/sync`. Raises AttachError if the homeserver refuses or does not answer, or
+        if the account is no longer in its rooms, and OwnFault if this machine could not connect.
         """
         expected = dict(self.rooms)  # it may join another one meanwhile
         give_up_at = trio.current_time() + LISTED_S
@@ -262,16 +284,16 @@ class Account(MatrixLogin):
             self.refusing.note_accepted(self.node_of(response))
         return response
 
-    # --- reading events: raises LookFailed ---------------------------------------------------------------------------
+    # --- reading events: raises LookFailed ------------------------------------------------------------------
 
     async def news(
         self, since: str, wait_ms: str, senders: Collection[str] = (), sync_filter: str = ""
     ) -> NewEvents:
         """Return the events in all rooms after the position `since`, and the position from which to read on.
 
-        If there are none, the homeserver waits up to `wait_ms` for the first one. `senders` are the user ids whose messages
-        are returned; empty for all. `sync_filter` replaces the filter that lets only messages pass. Raises LookFailed if there
-        is no usable answer.
+        If there are none, the homeserver waits up to `wait_ms` for the first one. `senders` are the user ids
+        whose messages are returned; empty for all. `sync_filter` replaces the filter that lets only messages
+        pass. Raises LookFailed if there is no usable answer.
         """
         query = {
             "since": since,
@@ -294,7 +316,10 @@ class Account(MatrixLogin):
         )
 
     async def poll(self, since: str, sync_filter: str = "", wait_s: float = POLL_S) -> NewEvents | None:
-        """Return the `news` for an open session, within `wait_s`. None after a short rate limit. Raises SessionEnded."""
+        """Return the `news` for an open session, within `wait_s`.
+
+        None after a short rate limit. Raises SessionEnded.
+        """
         await self.renew_in_time()
         try:
             with waiting_up_to(POLL_PATIENCE_S):
@@ -310,19 +335,25 @@ class Account(MatrixLogin):
             raise SessionEnded(str(error), violation=error.violation) from error
 
     async def whole_rooms(self, since: str, sync_filter: str) -> httpx.Response:
-        """Return an answer to `/sync` that has every room, also those without events after `since`. Raises LookFailed."""
+        """Return an answer to `/sync` that has every room, also those without events after `since`.
+
+        Raises LookFailed.
+        """
         query = {"since": since, "full_state": "true", "filter": sync_filter, "set_presence": "offline"}
         return await self._ask("/sync", query)
 
     @property
     def is_on_synapse(self) -> bool:
-        """Whether the access token is one of Synapse or its authentication service. A proxy may hide the header `Server`."""
+        """Whether the access token is one of Synapse or its authentication service.
+
+        A proxy may hide the header `Server`.
+        """
         return self.token.startswith(("syt_", "mct_", "mat_", "mpt_"))
 
     def position_before(self, at: float) -> str:
-        """Return the last recorded position that was reached before the monotonic time `at`. Raises LookFailed if there is none.
+        """Return the last recorded position that was reached before the monotonic time `at`.
 
-        From this position, `news` returns all events after `at`.
+        Raises LookFailed if there is none. From this position, `news` returns all events after `at`.
         """
         for reached_at, position in reversed(self._positions):
             if reached_at <= at:
@@ -411,15 +442,15 @@ class Account(MatrixLogin):
         except (AttachError, OwnFault) as error:
             raise LookFailed(f"the access token of {self.name} is no longer valid: {error}") from error
 
-    # --- a refused heartbeat -----------------------------------------------------------------------------------------
+    # --- a refused heartbeat --------------------------------------------------------------------------------
 
     async def refused_sender(
         self, response: httpx.Response, token: str, call: str = ""
     ) -> SenderRefused | None:
         """Return a SenderRefused if `response` refuses a heartbeat because of a rate limit or an invalid token, else None.
 
-        `token` is the one with which the heartbeat was sent. If it is invalid, a new one is fetched for the next heartbeat.
-        `call` is as in `RefusingNodes`.
+        `token` is the one with which the heartbeat was sent. If it is invalid, a new one is fetched for the
+        next heartbeat. `call` is as in `RefusingNodes`.
         """
         problem = problem_of(response)
         if problem.is_rate_limit:
@@ -436,16 +467,17 @@ class Account(MatrixLogin):
         return SenderRefused(f"{expired}; the next heartbeat has a new one")
 
 
-# --- filters and answers ---------------------------------------------------------------------------------------------
+# --- filters and answers ------------------------------------------------------------------------------------
 
 
 def unique_ms() -> str:
     """Return a timeout from 0 to 999 ms, as text, that makes a `/sync` request differ from recent ones.
 
-    The server may answer an identical request with a copy of its previous answer. Use it only where the length of the
-    timeout does not matter.
+    The server may answer an identical request with a copy of its previous answer. Use it only where the
+    length of the timeout does not matter.
     """
-    # Requests often follow each other after a whole number of seconds, so the milliseconds of the time would repeat.
+    # Requests often follow each other after a whole number of seconds, so the milliseconds of the time would
+    # repeat.
     return str(int(trio.current_time() / REPEATED_S * 1000) % 1000)
 
 

@@ -16,12 +16,21 @@ PUSH_PATH = "/_matrix/push/v1/notify"
 TRANSACTIONS_PATH = "/_matrix/app/v1/transactions/"
 PING_PATH = "/_matrix/client/v1/appservice/canary/ping"
 SECRET = "canary_secret"
-"""The key in a pusher's `data` that stands in for a signature. The homeserver returns `data` in each notification."""
+"""The key in a pusher's `data` that stands in for a signature.
+
+The homeserver returns `data` in each notification.
+"""
 
 PUSH_BYTES_MAX = 128 * 1024
-"""A larger push notification is ignored. Its secret can be checked only after it is parsed. An event of Matrix has at most 64 KiB."""
+"""A larger push notification is ignored.
+
+Its secret can be checked only after it is parsed. An event of Matrix has at most 64 KiB.
+"""
 UNVERIFIED_MAX = 100
-"""The most ids that are taken from a transaction with a wrong token. Synapse puts up to 100 events into one."""
+"""The most ids that are taken from a transaction with a wrong token.
+
+Synapse puts up to 100 events into one.
+"""
 
 
 class _Notification(msgspec.Struct):
@@ -42,7 +51,8 @@ def read_push(request: HookRequest, secret: str) -> HookAnswer:
     for device in notification.devices:
         pusher_data = at_path(device, "data")
         post = probe_id(pusher_data)
-        # A pusher gets every message to its user. A homeserver may leave out the content, and the probe then compares the event id.
+        # A pusher gets every message to its user. A homeserver may leave out the content, and the probe then
+        # compares the event id.
         is_about_post = probe_id(notification.content) == post if notification.content else bool(event_id)
         if post and is_about_post:
             is_intact = _equal(pusher_data.get(SECRET), secret)
@@ -51,7 +61,10 @@ def read_push(request: HookRequest, secret: str) -> HookAnswer:
 
 
 def _notification_in(body: bytes) -> _Notification:
-    """Parse a push notification. The result is empty if the body is too large, is invalid, or names no probe."""
+    """Parse a push notification.
+
+    The result is empty if the body is too large, is invalid, or names no probe.
+    """
     if len(body) > PUSH_BYTES_MAX or not text_fields(body, FIELD, 1):
         return _Notification()
     try:
@@ -61,7 +74,10 @@ def _notification_in(body: bytes) -> _Notification:
 
 
 def read_transaction(request: HookRequest, hs_token: str) -> HookAnswer:
-    """Return the signals of a transaction of the application service with this `hs_token`. One with another token is not parsed."""
+    """Return the signals of a transaction of the application service with this `hs_token`.
+
+    One with another token is not parsed.
+    """
     is_intact = _equal(request.headers.get("authorization"), f"Bearer {hs_token}")
     posts = _posts_in(request.body) if is_intact else text_fields(request.body, FIELD, UNVERIFIED_MAX)
     return HookAnswer(tuple(Signal(Notice.WEBHOOK, post, request.at, intact=is_intact) for post in posts))

@@ -1,7 +1,8 @@
 """Counts calls against the rate limits of a Synapse as installed, so that probes and many rooms never exceed them.
 
-Synapse does not tell how much of a limit is left, and the limit of logins is shared with everyone at the agent's address. So the driver
-keeps the same token buckets as the server. They are stored in the directory `sessions`, for the next command and for one beside the agent.
+Synapse does not tell how much of a limit is left, and the limit of logins is shared with everyone at the
+agent's address. So the driver keeps the same token buckets as the server. They are stored in the directory
+`sessions`, for the next command and for one beside the agent.
 """
 
 import os
@@ -43,17 +44,22 @@ Use = tuple[BurstLimit, str]
 SLACK_S = 2.0
 """Added to each wait, because the server counts a call a little later than the driver."""
 AHEAD_MAX_S = 300.0
-"""No wait exceeds the interval of its limit by more. A longer one would come from a clock that was set back."""
+"""No wait exceeds the interval of its limit by more.
+
+A longer one would come from a clock that was set back.
+"""
 
 TURNS_MAX, TURN_S = 2, 3.0
-"""The most calls that store an event at the same time, and how long one that gets no answer holds up the next."""
+"""The most calls that store an event at the same time, and how long one that gets no answer holds up the
+next.
+"""
 
 
 class Allowance:
     """The calls that the limits still allow.
 
-    `directory` is where the counts are stored; empty for nowhere. `wall` returns the Unix time. If `is_raised`, the operator has raised
-    the limits, and nothing is counted.
+    `directory` is where the counts are stored; empty for nowhere. `wall` returns the Unix time. If
+    `is_raised`, the operator has raised the limits, and nothing is counted.
     """
 
     def __init__(self, directory: str, wall: Callable[[], float], is_raised: bool) -> None:
@@ -64,14 +70,20 @@ class Allowance:
         """The Unix time at which each bucket is full again."""
 
     async def take(self, uses: Sequence[Use], wait_max_s: float = inf) -> None:
-        """Wait until all these uses are allowed, and count them. Raises Rationed, and counts nothing, if that takes too long."""
+        """Wait until all these uses are allowed, and count them.
+
+        Raises Rationed, and counts nothing, if that takes too long.
+        """
         if self.is_raised or not uses:
             return
         self._load()
         wait_s, limit = max((self._wait_s(use), use[0]) for use in uses)
         if wait_s > wait_max_s:
             raise Rationed(
-                f"a rate limit of the chat allows no probe yet: `{limit.setting}` of a Synapse as installed allows the next in {wait_s:.0f} s",
+                (
+                    "a rate limit of the chat allows no probe yet: "
+                    f"`{limit.setting}` of a Synapse as installed allows the next in {wait_s:.0f} s"
+                ),
                 wait_s,
             )
         self._count(uses, self._wall() + wait_s)

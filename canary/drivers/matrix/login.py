@@ -2,12 +2,13 @@
 
 There are three sources of tokens:
 
-    registration secret   the driver creates the user with Synapse's shared secret, and logs in with a password
+    registration secret   the driver creates the user with Synapse's shared secret, and logs in with a
+                          password
     a list of tokens      the shard's secret contains a token for each canary, with `login = "tokens"`
     `token_command`       a program prints the token
 
-With the registration secret the driver can keep its tokens in a directory, as other Matrix clients do. A restarted agent
-then logs in no user again, which a homeserver allows only a few times.
+With the registration secret the driver can keep its tokens in a directory, as other Matrix clients do. A
+restarted agent then logs in no user again, which a homeserver allows only a few times.
 """
 
 import hmac
@@ -41,24 +42,38 @@ REGISTER = "/_synapse/admin/v1/register"
 AUTHENTICATION_SERVICE = "/_matrix/client/v1/auth_metadata"
 """Only a homeserver that leaves logins to an authentication service answers this call with success."""
 DEVICE = "canary"
-"""Each login uses this device again, so that no old ones pile up on the server. `Devices` has the exception."""
+"""Each login uses this device again, so that no old ones pile up on the server.
+
+`Devices` has the exception.
+"""
 THIS_DEVICE = {"device_id": DEVICE, "initial_device_display_name": AGENT}
 PROBING_DEVICE = {"device_id": "canary-probe"}
 REFRESHABLE = {"refresh_token": True}
 """Asks a login for a refresh token. A registration must not: Synapse fails if its tokens do not expire."""
 
 SECRET, TOKENS = "secret", "tokens"
-"""The values of the option `login`: the shard's secret is the registration secret, or a list of access tokens."""
+"""The values of the option `login`: the shard's secret is the registration secret, or a list of access
+tokens.
+"""
 CHECK_SUFFIX = "-check"
-"""Ends the name of a canary of `canary check`. Without a listed token, it uses that of the agent's canary, in rooms of its own."""
+"""Ends the name of a canary of `canary check`.
+
+Without a listed token, it uses that of the agent's canary, in rooms of its own.
+"""
 ANY_CALL = "call"
-"""For `Renewal`. A homeserver names an invalid token as the cause, so the kinds of calls need not be judged apart."""
+"""For `Renewal`.
+
+A homeserver names an invalid token as the cause, so the kinds of calls need not be judged apart.
+"""
 RENEW_EVERY_S = 10.0
 """The pause after a failed attempt to renew a token that is still valid."""
 SHORTENED = 0.75
-"""A refreshed token whose life is less than this share of the previous token's shows that the login is about to end.
+"""A refreshed token whose life is less than this share of the previous token's shows that the login is about
+to end.
 
-No token outlives Synapse's `session_lifetime`, so near its end each refresh at half of the life halves the life."""
+No token outlives Synapse's `session_lifetime`, so near its end each refresh at half of the life halves the
+life.
+"""
 
 
 class MatrixTokens(msgspec.Struct):
@@ -67,7 +82,10 @@ class MatrixTokens(msgspec.Struct):
     access_token: str
     user_id: str = ""
     refresh_token: str = ""
-    """Renews the access token. Empty if the homeserver gives none, because its tokens do not expire or need a login."""
+    """Renews the access token.
+
+    Empty if the homeserver gives none, because its tokens do not expire or need a login.
+    """
     expires_in_ms: float | None = None
     url: str = ""
     """The homeserver that issued the token. It is sent to no other."""
@@ -76,8 +94,8 @@ class MatrixTokens(msgspec.Struct):
 class Devices:
     """The devices on which the users of one driver log in.
 
-    On Dendrite a login ends the previous one of its device. So drivers of this process that have the same user at the same time,
-    as in `canary driver-check`, get different devices: `canary`, `canary-2` and so on.
+    On Dendrite a login ends the previous one of its device. So drivers of this process that have the same
+    user at the same time, as in `canary driver-check`, get different devices: `canary`, `canary-2` and so on.
     """
 
     _in_use: ClassVar[set[tuple[str, str]]] = set()
@@ -141,17 +159,18 @@ class MatrixLogin:
         self.policy = self.policy or LoginPolicy(self.shard)
 
     async def log_in(self) -> None:
-        """Get a new access token and store it in `token`. With the registration secret, create the user if it does not exist.
+        """Get a new access token and store it in `token`.
 
-        Raises AttachError if there is no new token, and OwnFault if this machine could not ask for one.
+        With the registration secret, create the user if it does not exist. Raises AttachError if there is no
+        new token, and OwnFault if this machine could not ask for one.
         """
         await self._replace(self.token, is_valid=False)
 
     async def renew(self, refused: str) -> None:
         """Replace the access token `refused`, which the homeserver rejected or which expires soon, by a new one.
 
-        Do nothing if a concurrent call has replaced it already. Raises AttachError if there is no new token, LoginHeld if
-        the login must wait, and OwnFault if this machine could not ask for one.
+        Do nothing if a concurrent call has replaced it already. Raises AttachError if there is no new token,
+        LoginHeld if the login must wait, and OwnFault if this machine could not ask for one.
         """
         if refused == self.token:
             number = self.renewal.number
@@ -195,7 +214,10 @@ class MatrixLogin:
         }
 
     async def reissue(self) -> None:
-        """Take a new token from the `token_command`, if there is one. Raises InvalidRequest or OwnFault if it gives none."""
+        """Take a new token from the `token_command`, if there is one.
+
+        Raises InvalidRequest or OwnFault if it gives none.
+        """
         if self.issued is not None:
             self.issued.renew(self.token)
             self.token = await self.issued.user(self.canary.name)
@@ -219,7 +241,7 @@ class MatrixLogin:
         self._keep(tokens)
         return tokens
 
-    # --- tokens from outside -----------------------------------------------------------------------------------------
+    # --- tokens from outside --------------------------------------------------------------------------------
 
     async def _issued_token(self, issued: IssuedTokens, refused: str) -> MatrixTokens:
         issued.renew(refused)
@@ -256,7 +278,7 @@ class MatrixLogin:
             response = await self.calls.attach(self.canary, request)
             return MatrixTokens(token, decode_success(response, _User, self.shard, remedies).user_id)
 
-    # --- tokens that were kept ---------------------------------------------------------------------------------------
+    # --- tokens that were kept ------------------------------------------------------------------------------
 
     @property
     def _place(self) -> Path | None:
@@ -295,10 +317,11 @@ class MatrixLogin:
             with suppress(OSError):
                 write_private(self._place, msgspec.json.encode(tokens))
 
-    # --- the registration secret -------------------------------------------------------------------------------------
+    # --- the registration secret ----------------------------------------------------------------------------
 
     async def _refresh_or_log_in(self, is_valid: bool) -> MatrixTokens:
-        # A homeserver allows few logins. So while the access token is valid, a refresh that failed is only repeated later.
+        # A homeserver allows few logins. So while the access token is valid, a refresh that failed is only
+        # repeated later.
         try:
             with self.policy.limited("refresh", self.canary.url):
                 tokens = await self._refresh()
@@ -314,13 +337,17 @@ class MatrixLogin:
         return tokens
 
     async def _refresh(self) -> MatrixTokens | None:
-        """Get new tokens with the refresh token. Return None if there is none, or if the homeserver rejects it."""
+        """Get new tokens with the refresh token.
+
+        Return None if there is none, or if the homeserver rejects it.
+        """
         if not self._refresh_token:
             return None
         door, body = self._canary_at_main_process, {"refresh_token": self._refresh_token}
         request = self.calls.request(door, "POST", f"{CLIENT}/refresh", body=body)
         response = await self.calls.attach(door, request)
-        # The specification names 401. Synapse answers 403 to a token that is expired or used, and its workers answer 404.
+        # The specification names 401. Synapse answers 403 to a token that is expired or used, and its workers
+        # answer 404.
         if response.is_client_error and not problem_of(response).is_rate_limit:
             return None
         tokens = decode_success(response, MatrixTokens, self.shard)
@@ -329,7 +356,10 @@ class MatrixLogin:
         return tokens
 
     async def _log_in_with_password(self) -> MatrixTokens:
-        """Log in, and create the user if it does not exist. The password is computed from the registration secret."""
+        """Log in, and create the user if it does not exist.
+
+        The password is computed from the registration secret.
+        """
         if self.allowance and (registered := await self._register_once()):
             return registered
         try:
@@ -375,7 +405,10 @@ class MatrixLogin:
         return await self.calls.attach(self.canary, request)
 
     async def _register_once(self) -> MatrixTokens | None:
-        """Create the user without a login. Return None if it exists, if that fails, or if it was tried before."""
+        """Create the user without a login.
+
+        Return None if it exists, if that fails, or if it was tried before.
+        """
         if self.name or self._is_registration_tried:
             return None
         password = self._derived_password

@@ -1,6 +1,7 @@
 """The `canary.drivers.probes.ProbeDriver` for Matrix.
 
-The lasting channels of the probes are rooms with an alias, which users join without an invitation, because Synapse allows few of those.
+The lasting channels of the probes are rooms with an alias, which users join without an invitation, because
+Synapse allows few of those.
 """
 
 import secrets
@@ -74,8 +75,9 @@ LASTING_STATE = [
 ]
 
 HIDDEN_HISTORY = {"type": "m.room.history_visibility", "content": {"history_visibility": "joined"}}
-"""Keeps from a member who is added again the messages from its time outside. Only for Synapse: in such a room Dendrite at times
-takes a user's earlier membership for the present one, and withholds a message."""
+"""Keeps from a member who is added again the messages from its time outside. Only for Synapse: in such a room
+Dendrite at times takes a user's earlier membership for the present one, and withholds a message.
+"""
 
 WITHOUT_ROOM = (
     probes.LogIn,
@@ -124,7 +126,7 @@ class MatrixProbes:
         self._turns = ActionTurns()
         self._cleanup_pace = CleanupPace()
 
-    # --- users and rooms ---------------------------------------------------------------------------------------------
+    # --- users and rooms ------------------------------------------------------------------------------------
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
         self._members |= channels
@@ -144,7 +146,8 @@ class MatrixProbes:
         return account
 
     async def _lasting_room(self, channel: str) -> RoomPlan:
-        # A user may create only ten rooms. So the member with the fewest creates it, and its invitation makes the owner an equal.
+        # A user may create only ten rooms. So the member with the fewest creates it, and its invitation makes
+        # the owner an equal.
         load = Counter(member.name for members in self._members.values() for member in members)
         members = self._members[channel]
         owner = await self._account_of(members[0])
@@ -192,7 +195,10 @@ class MatrixProbes:
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator[MatrixProbeSession]:
-        """Implement `ProbeDriver.attach_probe`. A session of Matrix has all rooms of its user, so `channels` is not needed."""
+        """Implement `ProbeDriver.attach_probe`.
+
+        A session of Matrix has all rooms of its user, so `channels` is not needed.
+        """
         account = await self._in_its_rooms(user)
         try:
             if position is None:
@@ -204,7 +210,7 @@ class MatrixProbes:
             raise AttachError(str(error), violation=error.violation) from error
         yield session
 
-    # --- rate limits -------------------------------------------------------------------------------------------------
+    # --- rate limits ----------------------------------------------------------------------------------------
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
         with suppress(SendRefused, OwnFault):  # `perform` reports it
@@ -244,7 +250,7 @@ class MatrixProbes:
                 return [event, *((EVENTS, member.name) for member in invited)]
         return []
 
-    # --- actions -----------------------------------------------------------------------------------------------------
+    # --- actions --------------------------------------------------------------------------------------------
 
     async def perform(self, user: Canary, action: Action) -> Performed:
         if action not in self._turns:
@@ -402,7 +408,8 @@ async def _read_presence(account: Account) -> dict[str, Any]:
 
 
 async def _wake_application_service(account: Account) -> None:
-    # After the agent was away, Synapse holds webhooks back for up to 512 s. A ping that succeeds ends that wait.
+    # After the agent was away, Synapse holds webhooks back for up to 512 s. A ping that succeeds ends that
+    # wait.
     given = account.shard.secrets
     if HS_TOKEN not in given:
         remedy = f"give `{HS_TOKEN}_env` or `{HS_TOKEN}_file` in shard `{account.shard.name}`"

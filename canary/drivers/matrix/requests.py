@@ -21,7 +21,10 @@ class Answer(NamedTuple):
     at: float
 
     def decoded(self, kind: type[T]) -> T:
-        """Return the JSON body as `kind`. Raises SendRefused or SendUnanswered if the answer is an error or of another type."""
+        """Return the JSON body as `kind`.
+
+        Raises SendRefused or SendUnanswered if the answer is an error or of another type.
+        """
         return decode_acknowledgement(self.response, kind, CHAT, lambda response: problem_of(response).text)
 
 
@@ -74,6 +77,7 @@ async def _follow(account: Account, redirect: httpx.Response) -> Answer:
     if not answer.response.is_success:
         failure = SendUnanswered if answer.response.is_server_error else SendRefused
         raise failure(
-            f"{origin}, to which the homeserver redirects the download, answers HTTP {answer.response.status_code}"
+            f"{origin}, to which the homeserver redirects the download, "
+            f"answers HTTP {answer.response.status_code}"
         )
     return answer

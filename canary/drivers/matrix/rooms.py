@@ -12,11 +12,17 @@ from canary.drivers.matrix.limits import EVENTS, JOINS, JOINS_OF_ROOM, NEW_ROOMS
 from canary.events import Canary
 
 CHANGES_MAX = 2
-"""The most rooms that are created or joined at the same time. With more, a small homeserver would not answer in time."""
+"""The most rooms that are created or joined at the same time.
+
+With more, a small homeserver would not answer in time.
+"""
 
 
 class RoomPlan(NamedTuple):
-    """The room of a channel, and who creates it if it does not exist. `home` and `settings` are as in `Account.join`."""
+    """The room of a channel, and who creates it if it does not exist.
+
+    `home` and `settings` are as in `Account.join`.
+    """
 
     channel: str
     creator: Account
@@ -36,7 +42,10 @@ class Rooms:
         self._changes = trio.CapacityLimiter(CHANGES_MAX)
 
     async def enter(self, account: Account, plans: Sequence[RoomPlan]) -> None:
-        """Make the account a member of these rooms, however long the limits delay that. Raises AttachError or OwnFault."""
+        """Make the account a member of these rooms, however long the limits delay that.
+
+        Raises AttachError or OwnFault.
+        """
         async with self._entering[account.canary.name]:
             joined = await account.joined_rooms()
             waiting = list(plans)
@@ -75,10 +84,10 @@ def creating(user: Canary) -> list[Use]:
 
 
 async def in_turn(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaitable[object]]) -> list[Canary]:
-    """Prepare one canary after the other, but none at an address that has failed. Return those that are prepared.
+    """Prepare one canary after the other, but none at an address that has failed.
 
-    A canary whose login is held back is left out. Raises LoginHeld if all are, AttachError if all addresses fail,
-    and Unauthorized, WrongProtocol and OwnFault at once.
+    Return those that are prepared. A canary whose login is held back is left out. Raises LoginHeld if all
+    are, AttachError if all addresses fail, and Unauthorized, WrongProtocol and OwnFault at once.
     """
     failed: dict[str, AttachError] = {}
     held: dict[Canary, LoginHeld] = {}
@@ -100,7 +109,10 @@ async def in_turn(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaita
 
 
 async def at_once(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaitable[object]]) -> None:
-    """Prepare all canaries concurrently, because each waits for limits of its own. Raises as `in_turn` does, when all have ended."""
+    """Prepare all canaries concurrently, because each waits for limits of its own.
+
+    Raises as `in_turn` does, when all have ended.
+    """
     errors: dict[Canary, DriverError] = {}
 
     async def attempt(canary: Canary) -> None:

@@ -58,7 +58,10 @@ class SyncMatcher(NamedTuple):
 
     event_type: str
     keys: Callable[[Any, str], list[str]]
-    """Gets an event's content and its room, and returns the key of each signal in it. Empty keys are ignored."""
+    """Gets an event's content and its room, and returns the key of each signal in it.
+
+    Empty keys are ignored.
+    """
 
 
 def _is_edit(content: Any) -> bool:
@@ -115,7 +118,9 @@ MATCHERS: Mapping[Notice, SyncMatcher] = {
 """An event of a room's timeline arrives only if `FILTER` lists its type too."""
 
 NOTICES = frozenset({*MATCHERS, Notice.ADDED, Notice.UNREAD, Notice.PUSH, Notice.WEBHOOK})
-"""Those without a matcher are no events: `/sync` has sections for the first two, and `hooks` reads the others."""
+"""Those without a matcher are no events: `/sync` has sections for the first two, and `hooks` reads the
+others.
+"""
 
 _NOTHING: dict[str, Any] = {"types": []}
 FILTER = msgspec.json.encode(
@@ -130,8 +135,9 @@ FILTER = msgspec.json.encode(
 ).decode()
 
 RECOUNT_AFTER_S = (0.5, 1.5, 4.0, 8.0)
-"""Dendrite counts unread messages after it has delivered them, and sends a count only with another event of the room. So on a
-homeserver other than Synapse, a count that may lag is read again after these times."""
+"""Dendrite counts unread messages after it has delivered them, and sends a count only with another event of
+the room. So on a homeserver other than Synapse, a count that may lag is read again after these times.
+"""
 COUNTS_FILTER = msgspec.json.encode(
     {
         # Dendrite leaves out the count of a room that has nothing else.

@@ -1,8 +1,8 @@
 """Arrival times of received bytes, taken from the kernel.
 
-The kernel records when a segment arrives (SO_TIMESTAMPNS), long before this program gets to read it. So a latency
-measured from this time does not grow with the program's own load. `ArrivalStream` lies below TLS: it sees encrypted
-records, and it contains nothing about frames or heartbeats.
+The kernel records when a segment arrives (SO_TIMESTAMPNS), long before this program gets to read it. So a
+latency measured from this time does not grow with the program's own load. `ArrivalStream` lies below TLS: it
+sees encrypted records, and it contains nothing about frames or heartbeats.
 
 Data has arrived when a program could first have read it. The timestamp of a read is that of its last segment,
 which may have waited for an earlier one that was lost and resent. `Dating` adds that wait.
@@ -22,17 +22,23 @@ from canary.drivers.net.tcp_info import AnySocket, in_order_age_s
 from canary.events import Stamp
 
 SO_TIMESTAMPNS = 35
-"""The number of the socket option and of its control message on Linux. Python's `socket` module has no name for it."""
+"""The number of the socket option and of its control message on Linux.
+
+Python's `socket` module has no name for it.
+"""
 TIMESPEC = struct.Struct("@ll")
 CONTROL_BYTES = socket.CMSG_SPACE(TIMESPEC.size) if sys.platform == "linux" else 0
 READ_BYTES = 65536
 """The default size of a read. It is the same as in trio's own SocketStream."""
 AGE_NS_MAX = 10 * 1_000_000_000
-"""A timestamp older than 10 s means that the wall clock was set, not that the data waited. Data that was left unread for
-longer than a session's own liveness limit needs no exact arrival time."""
+"""A timestamp older than 10 s means that the wall clock was set, not that the data waited. Data that was left
+unread for longer than a session's own liveness limit needs no exact arrival time.
+"""
 STEP_NS_MAX = 50 * 1_000_000
-"""The largest difference, 50 ms, by which wall clock and monotonic clock may drift apart between two reads. A clock that
-is slewed drifts by a thousandth of the elapsed time. An error below this limit does not change a verdict."""
+"""The largest difference, 50 ms, by which wall clock and monotonic clock may drift apart between two reads. A
+clock that is slewed drifts by a thousandth of the elapsed time. An error below this limit does not change a
+verdict.
+"""
 WAIT_MIN_S = 0.005
 """A shorter wait for a resent segment is ignored. TCP counts time in ticks of the kernel, usually of 4 ms."""
 TLS_HEADER_BYTES = 5
@@ -54,7 +60,10 @@ class Arrival(Struct, frozen=True, gc=False):
     stamp: Stamp
 
     def coalesced(self) -> "Arrival":
-        """Return the arrival of an earlier message of the same read. The kernel's time is only an upper bound for it."""
+        """Return the arrival of an earlier message of the same read.
+
+        The kernel's time is only an upper bound for it.
+        """
         return Arrival(self.read, self.at, Stamp.COALESCED) if self.stamp is KERNEL else self
 
 
@@ -77,8 +86,8 @@ def read_clocks() -> Now:
 class Dating:
     """Base class that determines when the data read from a socket arrived there.
 
-    The kernel reports the arrival time as Unix time, which is converted to monotonic time. If the system clock was
-    changed since the previous read, the time of the read itself is used.
+    The kernel reports the arrival time as Unix time, which is converted to monotonic time. If the system
+    clock was changed since the previous read, the time of the read itself is used.
 
     Without `sock`, the socket that is read, a wait for a resent segment is not noticed.
     """
@@ -93,7 +102,8 @@ class Dating:
     def arrival_of(self, control: Control, now: Now) -> Arrival:
         """Count a read, and return when its bytes arrived.
 
-        `control` are the control messages that the kernel returned with the bytes, and `now` is a time after the read.
+        `control` are the control messages that the kernel returned with the bytes, and `now` is a time after
+        the read.
         """
         self._reads += 1
         was_ns, self._offset_ns = self._offset_ns, now.offset_ns
@@ -114,16 +124,17 @@ class Dating:
 class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
     """A byte stream that wraps another one, and records in `arrival` when the last bytes read had arrived.
 
-    The time is the kernel's (`Stamp.KERNEL`) if it has one, else the moment at which the read returned (`Stamp.USER`). The
-    kernel has none if the stream has no socket, if the platform does not support timestamps, if the wall clock was set
-    since the previous read, or until shortly after the machine's first socket has asked for them.
+    The time is the kernel's (`Stamp.KERNEL`) if it has one, else the moment at which the read returned
+    (`Stamp.USER`). The kernel has none if the stream has no socket, if the platform does not support
+    timestamps, if the wall clock was set since the previous read, or until shortly after the machine's first
+    socket has asked for them.
 
-    Set `tls` if the bytes are encrypted. A read that completes several TLS records is then marked `Stamp.COALESCED`,
-    because only the last of them arrived at exactly this time.
+    Set `tls` if the bytes are encrypted. A read that completes several TLS records is then marked
+    `Stamp.COALESCED`, because only the last of them arrived at exactly this time.
     """
 
-    # Without TLS, the reader of the frames can see from `Arrival.read` which of them share a read. With TLS it cannot,
-    # because the layers above return the frames one at a time.
+    # Without TLS, the reader of the frames can see from `Arrival.read` which of them share a read. With TLS
+    # it cannot, because the layers above return the frames one at a time.
 
     def __init__(self, stream: trio.abc.HalfCloseableStream, tls: bool = False) -> None:
         self._stream = stream
@@ -185,9 +196,9 @@ async def _receive(sock: trio.socket.SocketType, max_bytes: int) -> tuple[bytes,
 def date(control: Control, now_at: float, now_ns: int) -> tuple[float, Stamp]:
     """Return when received bytes arrived, in monotonic seconds, and which clock measured it.
 
-    `now_at` (monotonic seconds) and `now_ns` (Unix nanoseconds) are the present time; they convert the kernel's timestamp
-    in `control`. The result is `now_at` if there is no timestamp, or if it is from the future or older than 10 s, which
-    means that the wall clock was set.
+    `now_at` (monotonic seconds) and `now_ns` (Unix nanoseconds) are the present time; they convert the
+    kernel's timestamp in `control`. The result is `now_at` if there is no timestamp, or if it is from the
+    future or older than 10 s, which means that the wall clock was set.
     """
     for level, kind, payload in control:
         if kind == SO_TIMESTAMPNS and level == SOL_SOCKET and len(payload) == TIMESPEC.size:

@@ -27,8 +27,8 @@ class ServerDates:
     def note(self, server: str, headers: Mapping[str, str], asked_at: float) -> None:
         """Record the `Date` of an answer of the host `server`, if `headers` have a valid one.
 
-        `headers` are the HTTP headers of the answer by their names in lower case. `asked_at` is the time at which the
-        request was sent, in monotonic seconds.
+        `headers` are the HTTP headers of the answer by their names in lower case. `asked_at` is the time at
+        which the request was sent, in monotonic seconds.
         """
         if "age" in headers:
             return  # a cache answered, with the date of the original answer

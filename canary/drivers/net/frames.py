@@ -1,8 +1,8 @@
 """Takes complete messages out of the bytes of a websocket, and leaves everything else to the websocket library.
 
-Nearly every frame is a message of its own, and its end is easy to find. The library's parser would cost as much as the
-rest of the way to the judge. It gets the handshake, control frames, messages in several frames, and all that breaks the
-protocol. The tests compare the result with the library's own client.
+Nearly every frame is a message of its own, and its end is easy to find. The library's parser would cost as
+much as the rest of the way to the judge. It gets the handshake, control frames, messages in several frames,
+and all that breaks the protocol. The tests compare the result with the library's own client.
 """
 
 from websockets.client import ClientProtocol
@@ -35,9 +35,10 @@ class Binary(bytes):
 class FrameReader:
     """Splits the bytes received on one websocket into messages.
 
-    `protocol` is the object in which the package `websockets` keeps the state of the connection. Messages that consist
-    of several frames, and frames that are no messages, such as pings, are parsed by that package. `bytes_max` is the
-    `max_size` that `protocol` was given: the data of a larger message is dropped, see `SkippedFrame`.
+    `protocol` is the object in which the package `websockets` keeps the state of the connection. Messages
+    that consist of several frames, and frames that are no messages, such as pings, are parsed by that
+    package. `bytes_max` is the `max_size` that `protocol` was given: the data of a larger message is dropped,
+    see `SkippedFrame`.
     """
 
     __slots__ = (
@@ -73,8 +74,8 @@ class FrameReader:
     def feed(self, data: bytes) -> list[bytes | Event]:
         """Parse received bytes, and return a list of the messages and other frames that are complete now, in order.
 
-        A message is returned as bytes, a binary one as `Binary`. Any other frame, such as a ping or one part of a divided message, is returned as
-        an event of the package `websockets`.
+        A message is returned as bytes, a binary one as `Binary`. Any other frame, such as a ping or one part
+        of a divided message, is returned as an event of the package `websockets`.
         """
         if self._missing > len(data):
             self._missing -= len(data)

@@ -1,6 +1,7 @@
 """Writes requests and reads answers of HTTP/1.1 (RFC 9112), without input or output.
 
-httptools parses the answers, with the parser of Node.js. h11 would take about a tenth of the CPU time of a small fleet.
+httptools parses the answers, with the parser of Node.js. h11 would take about a tenth of the CPU time of a
+small fleet.
 """
 
 import re
@@ -9,7 +10,10 @@ import httptools
 import httpx
 
 HEAD_BYTES_MAX = 100 * 1024
-"""The maximum size of the status line and the headers of an answer, as in httpx's own transport. It also limits the trailers."""
+"""The maximum size of the status line and the headers of an answer, as in httpx's own transport.
+
+It also limits the trailers.
+"""
 
 QUOTED_BYTES = 40
 """How much of an answer that is not HTTP an error shows."""
@@ -61,9 +65,10 @@ class Head:
 
 
 class AnswerReader:
-    """Reads the answers on one connection. Call `expect` for each request, then `feed` until `is_complete`, and at last `close`.
+    """Reads the answers on one connection.
 
-    Informational answers and trailers are skipped. The methods `on_…` are for the parser.
+    Call `expect` for each request, then `feed` until `is_complete`, and at last `close`. Informational
+    answers and trailers are skipped. The methods `on_…` are for the parser.
     """
 
     __slots__ = (
@@ -85,7 +90,8 @@ class AnswerReader:
 
     def _new_parser(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
-        # The dangers concern a proxy, which passes on what it reads. Browsers accept these errors of a server too.
+        # The dangers concern a proxy, which passes on what it reads. Browsers accept these errors of a server
+        # too.
         self._parser.set_dangerous_leniencies(
             lenient_headers=True,
             lenient_chunked_length=True,
@@ -107,14 +113,20 @@ class AnswerReader:
         self._head_parts = b""
         """What has arrived while `head` is None."""
         self._repeats_length = False
-        """True if the parser has refused `Content-Length`. The head is then parsed again when it is complete."""
+        """True if the parser has refused `Content-Length`.
+
+        The head is then parsed again when it is complete.
+        """
         self._overhead_bytes = 0
-        """The bytes since the request, or since the last part of the head or body that the caller can read."""
+        """The bytes since the request, or since the last part of the head or body that the caller can
+        read.
+        """
 
     def feed(self, data: bytes) -> None:
         """Read received bytes. Empty ones mean the end of the connection.
 
-        Raises httpx.RemoteProtocolError if the answer is invalid, or if the connection ends before the answer does.
+        Raises httpx.RemoteProtocolError if the answer is invalid, or if the connection ends before the answer
+        does.
         """
         if not data:
             self._end()
@@ -184,7 +196,8 @@ class AnswerReader:
             head.version = b"HTTP/" + self._parser.get_http_version().encode()
             self.head, self._overhead_bytes = head, 0
             self._head_parts = b""
-            # The parser would wait for the body that the answer to HEAD announces, so this connection is not used again.
+            # The parser would wait for the body that the answer to HEAD announces, so this connection is not
+            # used again.
             self.is_complete = not self._has_body
 
     def on_body(self, part: bytes) -> None:

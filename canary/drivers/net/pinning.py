@@ -1,7 +1,8 @@
 """Leads the connections of a task to one address of a host name.
 
-URLs keep the name, and so do the `Host` header, cookies and TLS. The fleet sets the pin around each call to the driver of a shard with
-`address_per_node`, so a driver needs no code for that, unless its canaries share connections.
+URLs keep the name, and so do the `Host` header, cookies and TLS. The fleet sets the pin around each call to
+the driver of a shard with `address_per_node`, so a driver needs no code for that, unless its canaries share
+connections.
 """
 
 from contextvars import ContextVar
@@ -14,11 +15,17 @@ class Pin(NamedTuple):
 
 
 PIN: ContextVar[Pin | None] = ContextVar("pin", default=None)
-"""The pin of the current task, and of the tasks that it starts. Use a connection again only under the pin with which it was opened."""
+"""The pin of the current task, and of the tasks that it starts.
+
+Use a connection again only under the pin with which it was opened.
+"""
 
 
 def pinned(host: str) -> str:
-    """Return the address to which connections to `host` must go, or else `host`. Raises UnicodeError if that is no host name."""
+    """Return the address to which connections to `host` must go, or else `host`.
+
+    Raises UnicodeError if that is no host name.
+    """
     pin = PIN.get()
     # httpx decodes an international name, and `urlsplit` does not.
     is_pinned = pin is not None and pin.host.encode("idna") == host.encode("idna")

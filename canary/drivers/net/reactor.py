@@ -1,13 +1,15 @@
 """Reads the sockets of all websockets and HTTP calls in one task: the hot path from the network to a driver.
 
-A canary measures a chat, so a delivery must cost it little. Most of what one cost was not reading or decoding: it was
-trio's switch to a task for each frame, 10 to 17 us each, and the websocket library for trio needs several. So all
-sockets are registered with one epoll object, one task waits for that object, and then calls a plain function for each
-socket that has data. What this function calls must not wait. Trio still schedules everything else: the task gives way
-after BATCH_S at the latest, so a flood of data cannot keep heartbeats from being sent.
+A canary measures a chat, so a delivery must cost it little. Most of what one cost was not reading or
+decoding: it was trio's switch to a task for each frame, 10 to 17 us each, and the websocket library for trio
+needs several. So all sockets are registered with one epoll object, one task waits for that object, and then
+calls a plain function for each socket that has data. What this function calls must not wait. Trio still
+schedules everything else: the task gives way after BATCH_S at the latest, so a flood of data cannot keep
+heartbeats from being sent.
 
-Streams without a socket, as in tests and behind an `https` proxy, and all streams where there is no epoll, have tasks of
-their own (`StreamLink`). TLS lies above both (`TlsLink`), so that the kernel's timestamps are kept.
+Streams without a socket, as in tests and behind an `https` proxy, and all streams where there is no epoll,
+have tasks of their own (`StreamLink`). TLS lies above both (`TlsLink`), so that the kernel's timestamps are
+kept.
 """
 
 import select
@@ -47,29 +49,37 @@ PART = "reading of connections"
 BATCH_S = 0.01
 """How long data is processed before other tasks run. A heartbeat is sent late by this much at most."""
 KERNEL_BYTES = 128 * 1024
-"""The data of one socket that the kernel keeps while this program is busy; Linux doubles it. By default it keeps megabytes, and after a
-flood an agent with many sockets would read old data for half a minute."""
+"""The data of one socket that the kernel keeps while this program is busy; Linux doubles it. By default it
+keeps megabytes, and after a flood an agent with many sockets would read old data for half a minute.
+"""
 SOCKETS_MAX = 64
 """The most sockets that are read before their data is processed. Each read returns up to 64 KiB."""
 RECORD_BYTES = 16384
 """The most data in one TLS record: RFC 8446, section 5.1."""
 UNWRITTEN_MAX = 16 * 2**20
-"""A connection ends if more bytes than this wait to be sent. A server that asks for answers, such as pongs, and reads none would
-otherwise fill the memory."""
+"""A connection ends if more bytes than this wait to be sent. A server that asks for answers, such as pongs,
+and reads none would otherwise fill the memory.
+"""
 
 BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 """What a connection raises when it fails. Any other `Link.failure` is a bug."""
 
 CONNECTING_MAX, TURN_S = 8, 0.005
-"""The number of connections that may be opened at a time before the next one has to wait, and how long it waits at most. A TLS handshake
-needs 45 kB, and a process keeps the memory that all of them needed together. The wait is short, because servers may not answer."""
+"""The number of connections that may be opened at a time before the next one has to wait, and how long it
+waits at most. A TLS handshake needs 45 kB, and a process keeps the memory that all of them needed together.
+The wait is short, because servers may not answer.
+"""
 
 TOGETHER_S = 0.5
-"""Timers that are due within this time are called together, because waking up costs more than most of them. A session sets its timer
-again for the same time after each call, so the timers of many sessions stay together."""
+"""Timers that are due within this time are called together, because waking up costs more than most of them. A
+session sets its timer again for the same time after each call, so the timers of many sessions stay together.
+"""
 
 SHARING_MAX = 100
-"""While there are fewer timers, a new one may join the next. More of them at one time would keep the agent busy for too long."""
+"""While there are fewer timers, a new one may join the next.
+
+More of them at one time would keep the agent busy for too long.
+"""
 
 Timer = Callable[[], float | None]
 """Returns when to call it again in monotonic seconds, or None."""
@@ -135,12 +145,14 @@ class Reactor:
         try:
             await self._serve(epoll)
         finally:
-            # After a bug nothing is read until the restart. `unread_since` reports that time as the agent's own fault.
+            # After a bug nothing is read until the restart. `unread_since` reports that time as the agent's
+            # own fault.
             if self.behind_since is None:
                 self.behind_since = trio.current_time()
 
     async def _serve(self, epoll: "select.epoll") -> None:
-        # All sockets are read before the first data is processed: a CPU does the same thing many times in a row much faster.
+        # All sockets are read before the first data is processed: a CPU does the same thing many times in a
+        # row much faster.
         reads, links, clock, now = self._reads, self._links, time.perf_counter, read_clocks()
         while True:
             if self.behind_since is None:
@@ -167,8 +179,8 @@ class Reactor:
     def call_at(self, at: float, call: "Timer", *, may_join: bool = False) -> None:
         """Call the function `call` at the monotonic time `at`, or up to 0.5 s earlier.
 
-        If `call` returns a time, it is called again at that time. With `may_join`, the first call may be any time earlier, together
-        with the next timer.
+        If `call` returns a time, it is called again at that time. With `may_join`, the first call may be any
+        time earlier, together with the next timer.
         """
         if may_join and 0 < len(self._timers) < SHARING_MAX:
             at = min(at, self._timers[0][0])
@@ -226,8 +238,8 @@ class _ReactorUse:
     __slots__ = ("_reactor",)
 
     async def __aenter__(self) -> Reactor:
-        # A system task, because the connections belong to tasks that know nothing of each other. It holds no connection of its
-        # own: each one ends in the block that opened it.
+        # A system task, because the connections belong to tasks that know nothing of each other. It holds no
+        # connection of its own: each one ends in the block that opened it.
         reactor = _running.get(None)
         if reactor is None:
             reactor = Reactor()
@@ -269,7 +281,8 @@ def unread_since() -> float | None:
 def call_at(at: float, call: Timer, *, may_join: bool = False) -> None:
     """Call `Reactor.call_at` of the running reactor.
 
-    `call` must not block or raise an exception. All calls are cancelled when the last open websocket is closed.
+    `call` must not block or raise an exception. All calls are cancelled when the last open websocket is
+    closed.
     """
     reactor = _running.get()
     assert reactor is not None, "only the sessions of open connections have timers"
@@ -279,8 +292,8 @@ def call_at(at: float, call: Timer, *, may_join: bool = False) -> None:
 class Link(Protocol):
     """Interface of a connection that passes the received data to a function, the attribute `receive`.
 
-    Set `receive` at once, before the next `await`: data that arrives earlier is lost. The function gets the bytes and
-    their arrival time, and empty bytes when the connection ends.
+    Set `receive` at once, before the next `await`: data that arrives earlier is lost. The function gets the
+    bytes and their arrival time, and empty bytes when the connection ends.
     """
 
     receive: Receive
@@ -288,7 +301,10 @@ class Link(Protocol):
     """Why the connection broke."""
 
     def write(self, data: bytes) -> None:
-        """Send bytes without waiting. If the socket does not accept all of them at once, the rest is sent later."""
+        """Send bytes without waiting.
+
+        If the socket does not accept all of them at once, the rest is sent later.
+        """
         ...
 
     async def wait_written(self) -> None:
@@ -304,7 +320,10 @@ class Link(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the connection at once. Unsent bytes are lost, and the callback `receive` gets no more data."""
+        """Close the connection at once.
+
+        Unsent bytes are lost, and the callback `receive` gets no more data.
+        """
         ...
 
 
@@ -313,7 +332,10 @@ def _discard(data: bytes, arrival: Arrival) -> None:
 
 
 def _pass_on(link: Link, data: bytes, arrival: Arrival) -> None:
-    """Call `link.receive`. If that raises an exception, close this link but no other one. Empty data means the end."""
+    """Call `link.receive`.
+
+    If that raises an exception, close this link but no other one. Empty data means the end.
+    """
     receive = link.receive
     if not data:
         link.close()
@@ -375,8 +397,9 @@ class SocketLink(Dating):
     def serve(self, events: int) -> Read | None:
         """Write to the socket and read from it, after epoll has reported that it is ready.
 
-        `events` is the bit mask that epoll returned for the socket. Returns the received bytes with the control messages for
-        `arrival_of`, or None if there was nothing to read. The bytes are empty at the end of the connection.
+        `events` is the bit mask that epoll returned for the socket. Returns the received bytes with the
+        control messages for `arrival_of`, or None if there was nothing to read. The bytes are empty at the
+        end of the connection.
         """
         if events != select.EPOLLIN:
             if events & select.EPOLLOUT:
@@ -466,7 +489,8 @@ class StreamLink:
         nursery.start_soon(self._run)
 
     async def _run(self) -> None:
-        # It is not started again after a bug, because bytes may be lost. The owner of the link opens a new connection.
+        # It is not started again after a bug, because bytes may be lost. The owner of the link opens a new
+        # connection.
         with isolated(PART):
             try:
                 with self._scope:
@@ -562,7 +586,10 @@ class TlsLink:
         below.receive = self._take
 
     async def handshake(self) -> None:
-        """Perform the TLS handshake. Raises OSError if it fails, such as ssl.SSLError for an invalid certificate."""
+        """Perform the TLS handshake.
+
+        Raises OSError if it fails, such as ssl.SSLError for an invalid certificate.
+        """
         self._continue_handshake()
         while not self._is_ready and not self._is_over:
             await self._changed.wait()

@@ -32,7 +32,10 @@ THREADS_MAX = 40
 """The same for all names. They do not share trio's default limit, which the journal and the alerts need."""
 
 NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
-"""The errors of a resolver that works. Kubernetes answers NXDOMAIN for a headless Service without a ready pod."""
+"""The errors of a resolver that works.
+
+Kubernetes answers NXDOMAIN for a headless Service without a ready pod.
+"""
 
 Addresses = list[Any]
 """As `socket.getaddrinfo` returns them."""

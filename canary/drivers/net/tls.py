@@ -1,8 +1,8 @@
 """TLS settings that follow the certificate authorities of the system, and the files of one shard.
 
-The authorities are those of OpenSSL: the files that the environment variables SSL_CERT_FILE and SSL_CERT_DIR name, else
-the system's own. Python reads them once for each `SSLContext`. An agent runs for months, so here they are read again
-after they have changed.
+The authorities are those of OpenSSL: the files that the environment variables SSL_CERT_FILE and SSL_CERT_DIR
+name, else the system's own. Python reads them once for each `SSLContext`. An agent runs for months, so here
+they are read again after they have changed.
 """
 
 import logging
@@ -17,8 +17,9 @@ from canary.errors import UserError
 
 FILE, DIRECTORIES, KEY_LOG = "SSL_CERT_FILE", "SSL_CERT_DIR", "SSLKEYLOGFILE"
 CHECK_EVERY_S = 1.0
-"""The files are compared at most once in this time, because that takes 2 ms for the authorities of a usual system. A
-canary whose certificate was rejected connects again later than this."""
+"""The files are compared at most once in this time, because that takes 2 ms for the authorities of a usual
+system. A canary whose certificate was rejected connects again later than this.
+"""
 
 
 class TlsFileError(UserError):
@@ -30,13 +31,13 @@ class TlsFileError(UserError):
 class SystemTls(ssl.SSLContext):
     """TLS settings for clients that reload the trusted certificate authorities when their files change.
 
-    `ca_file` has authorities that are trusted in addition to those of the system. `certificate_file` has a client
-    certificate, and also its private key unless `key_file` is given. All are in PEM format. Raises TlsFileError if a file
-    cannot be used.
+    `ca_file` has authorities that are trusted in addition to those of the system. `certificate_file` has a
+    client certificate, and also its private key unless `key_file` is given. All are in PEM format. Raises
+    TlsFileError if a file cannot be used.
 
-    Each new connection through `wrap_bio`, which trio uses, compares the files with those that were read. While a changed
-    file is missing or invalid, for example because it is being replaced, the previous ones apply. The files are compared at most once
-    in `check_every_s` seconds.
+    Each new connection through `wrap_bio`, which trio uses, compares the files with those that were read.
+    While a changed file is missing or invalid, for example because it is being replaced, the previous ones
+    apply. The files are compared at most once in `check_every_s` seconds.
     """
 
     def __new__(

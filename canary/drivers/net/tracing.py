@@ -1,7 +1,7 @@
 """The span in which the current task calls the chat: its W3C trace context, and the stages of an attempt.
 
-The fleet opens a `Tracing` around each call to a driver that has a span. `Calls` and `open_websocket` send its headers, so a driver
-needs no code for that. A driver may name the parts of its login with `stage`.
+The fleet opens a `Tracing` around each call to a driver that has a span. `Calls` and `open_websocket` send
+its headers, so a driver needs no code for that. A driver may name the parts of its login with `stage`.
 """
 
 import re
@@ -54,7 +54,10 @@ class Tracing:
 
 
 def default_span(parent: str) -> AbstractContextManager[object]:
-    """Return a block in the span `parent`, unless a span is open. Programs that call a driver themselves open none."""
+    """Return a block in the span `parent`, unless a span is open.
+
+    Programs that call a driver themselves open none.
+    """
     return nullcontext() if traceparent() else Tracing(parent)
 
 
@@ -91,7 +94,10 @@ def trace_headers() -> dict[str, str]:
 
 
 def server_span_id(named: object, heartbeat: HeartbeatId) -> str:
-    """Return the span id in a `traceparent` from the chat. Empty unless that span is recorded and in the heartbeat's trace."""
+    """Return the span id in a `traceparent` from the chat.
+
+    Empty unless that span is recorded and in the heartbeat's trace.
+    """
     span = SPAN.fullmatch(named) if isinstance(named, str) else None
     return span[2] if span is not None and span[1] == trace_id(heartbeat) else ""
 
@@ -121,7 +127,10 @@ def record_answer(status: int, headers: httpx.Headers, is_stream: bool = False) 
 
 @contextmanager
 def stage(name: str, host: str = "", port: int = 0, method: str = "") -> Iterator[Reached]:
-    """Record the block as a `Stage` of the current attempt, if there is one. An exception or a status from 400 on makes it fail."""
+    """Record the block as a `Stage` of the current attempt, if there is one.
+
+    An exception or a status from 400 on makes it fail.
+    """
     reached, outer = Reached(), _CURRENT.get()
     if outer is None or not is_recording():
         yield reached

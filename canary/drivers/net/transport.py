@@ -1,8 +1,8 @@
 """An HTTP transport for httpx whose connections a function of the caller opens.
 
-So HTTP calls take the same way to the chat as websockets: with the same timeouts, through the same forward proxy, and read
-by the same reactor. A call is written at once and waits for nothing but the answer, because its time is measured as the
-chat's. httpx's own transport needs several times the CPU time.
+So HTTP calls take the same way to the chat as websockets: with the same timeouts, through the same forward
+proxy, and read by the same reactor. A call is written at once and waits for nothing but the answer, because
+its time is measured as the chat's. httpx's own transport needs several times the CPU time.
 """
 
 import select
@@ -30,26 +30,42 @@ Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
 READ_BYTES = 65536
 """While more of an answer than this is unread, nothing more is read from its socket."""
 LATE_S = 0.25
-"""A connection that is kept for an announced request must last this much longer, because the request may be late."""
+"""A connection that is kept for an announced request must last this much longer, because the request may be
+late.
+"""
 REPEATABLE = "canary.repeatable"
-"""The key of a request's extensions that is True if the request may be sent twice, as a lookup may and a heartbeat may not."""
+"""The key of a request's extensions that is True if the request may be sent twice, as a lookup may and a
+heartbeat may not.
+"""
 RESERVES = "canary.reserves"
 """The key of a request's extensions that is True if only such requests may use its connection afterwards."""
 FOREIGN = "canary.foreign"
-"""The key of a request's extensions that is True if its host is not the chat's. The configured headers may be secrets, and are left out."""
+"""The key of a request's extensions that is True if its host is not the chat's.
+
+The configured headers may be secrets, and are left out.
+"""
 REPEATABLE_IDLE_S = 50.0
-"""How long an idle connection is kept for such requests. Routers forget idle connections after a few minutes without notice."""
+"""How long an idle connection is kept for such requests.
+
+Routers forget idle connections after a few minutes without notice.
+"""
 PORTS = {"http": 80, "https": 443}
 
 Origin = tuple[str, str, int]
 """Scheme, host and port."""
 
 SERVER_IDLE_MIN_S = 0.9
-"""No server has a shorter idle timeout. An earlier end of a connection has another cause, such as a restart."""
+"""No server has a shorter idle timeout.
+
+An earlier end of a connection has another cause, such as a restart.
+"""
 SERVER_IDLE_SHARE = 0.7
 """The part of a server's idle timeout during which a connection is used again. The rest is a margin."""
 SERVER_IDLE_KEPT_S = 3600.0
-"""How long an idle timeout is remembered if it is not seen again. A restart may have been mistaken for one."""
+"""How long an idle timeout is remembered if it is not seen again.
+
+A restart may have been mistaken for one.
+"""
 SERVER_IDLE_STEP_S = 1.0
 """A server may close an idle connection this much after its timeout. gunicorn checks once a second."""
 OUTLASTED_KEPT_S = 60.0
@@ -57,7 +73,10 @@ OUTLASTED_KEPT_S = 60.0
 
 
 class IdleTimeouts:
-    """Learns after what time each server closes idle connections. A request that is written at that moment gets no answer."""
+    """Learns after what time each server closes idle connections.
+
+    A request that is written at that moment gets no answer.
+    """
 
     def __init__(self) -> None:
         self._shortest: dict[Origin, tuple[float, float]] = {}
@@ -85,7 +104,10 @@ class IdleTimeouts:
             self._shortest[origin] = min(idle_s, known_s), trio.current_time() + SERVER_IDLE_KEPT_S
 
     def safe_s(self, origin: Origin) -> float:
-        """Return how long a connection may have been idle when it is used again. Infinite if nothing is known."""
+        """Return how long a connection may have been idle when it is used again.
+
+        Infinite if nothing is known.
+        """
         return self._timeout_s(origin) * SERVER_IDLE_SHARE if self._shortest else inf
 
     def _timeout_s(self, origin: Origin) -> float:
@@ -96,12 +118,12 @@ class IdleTimeouts:
 class DialledTransport(httpx.AsyncBaseTransport):
     """An HTTP/1.1 transport for httpx that opens its connections with the function `dial`.
 
-    `dial(host, port)` opens a TCP connection and returns its byte stream. `headers()` returns headers that are added to
-    each request. An idle connection is kept for `idle_s` seconds, or less if `timeouts` has seen the server close one
-    sooner. `dates` records the `Date` of each answer.
+    `dial(host, port)` opens a TCP connection and returns its byte stream. `headers()` returns headers that
+    are added to each request. An idle connection is kept for `idle_s` seconds, or less if `timeouts` has seen
+    the server close one sooner. `dates` records the `Date` of each answer.
 
-    A request that is marked REPEATABLE also uses older connections. If the server closes one instead of answering, the
-    request is sent again over a new one.
+    A request that is marked REPEATABLE also uses older connections. If the server closes one instead of
+    answering, the request is sent again over a new one.
     """
 
     def __init__(
@@ -203,7 +225,10 @@ class DialledTransport(httpx.AsyncBaseTransport):
     async def _take_idle(
         self, origin: Origin, wait_s: float = 0.0, is_repeatable: bool = False, reserves: bool = False
     ) -> "_Connection | None":
-        """Return an open connection that can carry a request in `wait_s` seconds. Older ones are closed, and those to another node."""
+        """Return an open connection that can carry a request in `wait_s` seconds.
+
+        Older ones are closed, and those to another node.
+        """
         idle = self._idle.get(origin, [])
         while connection := (reserves and _pop_own_or_ended(idle, True)) or _pop_own_or_ended(idle, False):
             idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._safe_s(origin, connection)
@@ -324,7 +349,10 @@ class _Connection:
         return self._answer.keeps_alive and not self._answer.body
 
     def is_quiet(self) -> bool:
-        """Return whether the server has sent nothing since its last answer. Otherwise it has closed the connection."""
+        """Return whether the server has sent nothing since its last answer.
+
+        Otherwise it has closed the connection.
+        """
         if self._has_ended or self._unread:
             return False
         if self._descriptor is None:
@@ -342,7 +370,10 @@ class _Connection:
 
 
 class _Body(httpx.AsyncByteStream):
-    """The body of an HTTP response. If it was read to its end, `aclose` keeps the connection for the next request."""
+    """The body of an HTTP response.
+
+    If it was read to its end, `aclose` keeps the connection for the next request.
+    """
 
     def __init__(
         self, transport: DialledTransport, origin: Origin, connection: _Connection, timeout: float | None

@@ -1,7 +1,7 @@
 """Connections through a forward proxy, which the HTTP method CONNECT opens.
 
-The result is a byte stream to the chat, through which HTTP calls and websockets go unchanged. A fault of the proxy is
-told from a fault of the chat.
+The result is a byte stream to the chat, through which HTTP calls and websockets go unchanged. A fault of the
+proxy is told from a fault of the chat.
 """
 
 import ssl
@@ -22,9 +22,9 @@ async def open_tunnel(
 ) -> trio.abc.HalfCloseableStream:
     """Open a connection to `host` and `port` through a forward proxy, and return its byte stream.
 
-    `tls` verifies the certificate of an `https` proxy, and `agent` is the User-Agent for the proxy. Raises ProxyFault if
-    the proxy does not answer or refuses, another OSError if it cannot reach the host or if this machine is the cause, and
-    UnicodeError if `host` is not a host name.
+    `tls` verifies the certificate of an `https` proxy, and `agent` is the User-Agent for the proxy. Raises
+    ProxyFault if the proxy does not answer or refuses, another OSError if it cannot reach the host or if this
+    machine is the cause, and UnicodeError if `host` is not a host name.
     """
     stream: trio.abc.HalfCloseableStream | None = None
     name = host.encode("idna").decode()
@@ -67,8 +67,8 @@ async def _connect(proxy: Proxy, tls: ssl.SSLContext) -> trio.abc.HalfCloseableS
 async def _request_tunnel(stream: trio.abc.Stream, proxy: Proxy, target: str, agent: str) -> None:
     """Ask a forward proxy to connect `stream` to `target`, such as `chat.example:443`.
 
-    When this function returns, the connection is open. Raises ProxyFault if the proxy refuses or gives no valid answer,
-    and ConnectionError if it cannot reach the target.
+    When this function returns, the connection is open. Raises ProxyFault if the proxy refuses or gives no
+    valid answer, and ConnectionError if it cannot reach the target.
     """
     headers = [("Host", target), ("User-Agent", agent)]
     if proxy.user is not None:

@@ -9,8 +9,8 @@ from trio.lowlevel import Abort, RaiseCancelT, Task
 class WaitingTasks:
     """The tasks that wait for one thing to change.
 
-    A fleet of thousands of connections has several of these objects for each. One takes a fifth of the memory of a
-    `trio.lowlevel.ParkingLot`, and a waiting task 700 bytes less than with a `trio.Event`.
+    A fleet of thousands of connections has several of these objects for each. One takes a fifth of the memory
+    of a `trio.lowlevel.ParkingLot`, and a waiting task 700 bytes less than with a `trio.Event`.
     """
 
     __slots__ = ("waiters",)

@@ -1,8 +1,9 @@
 """Driver for Stream Chat's client protocol.
 
-Each canary has one websocket (`session`). Everything else goes over the REST API (`api`). This module sends and looks up
-heartbeats, and `probes` does the same for the other functions. The driver contains no schedules and no verdicts. It reaches the
-outside world only through a `Network`, so the same driver runs on real sockets and in memory (`canary.testing.memory`).
+Each canary has one websocket (`session`). Everything else goes over the REST API (`api`). This module sends
+and looks up heartbeats, and `probes` does the same for the other functions. The driver contains no schedules
+and no verdicts. It reaches the outside world only through a `Network`, so the same driver runs on real
+sockets and in memory (`canary.testing.memory`).
 """
 
 from collections.abc import AsyncIterator

@@ -1,4 +1,7 @@
-"""The request for each action of a probe, as Stream's own clients make it. No message causes a push notification."""
+"""The request for each action of a probe, as Stream's own clients make it.
+
+No message causes a push notification.
+"""
 
 import re
 from collections.abc import Callable, Mapping
@@ -62,7 +65,10 @@ class StreamRequest:
     key: str = ""
     """`Performed.key`."""
     read: Callable[[httpx.Response], Mapping[str, Any]] | None = None
-    """Returns the other fields of `Performed` from a successful answer. None if the answer does not matter."""
+    """Returns the other fields of `Performed` from a successful answer.
+
+    None if the answer does not matter.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +108,10 @@ class RestAction:
 
 
 def switched_off(switch: str, channel: str, reason: str) -> FunctionOff:
-    """Return the error for a function that the type of `channel` has switched off. `switch` is empty if it is unknown."""
+    """Return the error for a function that the type of `channel` has switched off.
+
+    `switch` is empty if it is unknown.
+    """
     what = f"`{switch}`" if switch else "this function"
     return FunctionOff(reason, f"switch {what} on for the channel type `{channel.partition(':')[0]}`")
 

@@ -1,4 +1,7 @@
-"""The objects in Stream Chat's answers and events, as far as the driver reads them. Each fits both versions of the API."""
+"""The objects in Stream Chat's answers and events, as far as the driver reads them.
+
+Each fits both versions of the API.
+"""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -91,9 +94,13 @@ class SentMessage(msgspec.Struct):
     """The message in the answer to a send."""
 
     id: str = ""
-    # The types are Any because a message that was accepted stays accepted, whatever else the answer says of it.
+    # The types are Any because a message that was accepted stays accepted, whatever else the answer says of
+    # it.
     type: Any = None
-    """`error` if moderation or the application's before-send hook refused the message. The HTTP status is 201 all the same."""
+    """`error` if moderation or the application's before-send hook refused the message.
+
+    The HTTP status is 201 all the same.
+    """
     text: Any = None
     """The text of the message, or the reason of a refusal."""
     moderation: Any = None
@@ -131,7 +138,10 @@ def messages_in(raw: Iterable[msgspec.Raw]) -> list[StreamMessage]:
 
 
 def wall_of(time: object) -> float | None:
-    """Return a time of the chat as Unix time: RFC 3339, or nanoseconds in version 2. None if it is neither."""
+    """Return a time of the chat as Unix time: RFC 3339, or nanoseconds in version 2.
+
+    None if it is neither.
+    """
     with suppress(ValueError, OverflowError):
         if type(time) is int and 0 < time < 2**63:
             return time / 1e9

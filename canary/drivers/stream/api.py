@@ -1,8 +1,8 @@
 """Stream Chat's REST API: tokens, API versions, rate limits and error codes.
 
-A call that the chat rejected before it read the message is repeated once: with a new token if the token was rejected,
-and in the other version of the API if the path does not exist. Official clients do so too. It is no retry of a
-heartbeat, because the chat has not received the heartbeat yet.
+A call that the chat rejected before it read the message is repeated once: with a new token if the token was
+rejected, and in the other version of the API if the path does not exist. Official clients do so too. It is no
+retry of a heartbeat, because the chat has not received the heartbeat yet.
 """
 
 import re
@@ -47,14 +47,16 @@ CHAT = "Stream Chat"
 TOKEN_LIFE_S = 3600.0
 """How long a token is valid."""
 TOKEN_SKEW_S = 60.0
-"""How far in the past the issue time of a token lies, so that a shard whose clock is a little slow accepts it."""
+"""How far in the past the issue time of a token lies, so that a shard whose clock is a little slow accepts
+it.
+"""
 
 SCARCE_SHARE, SCARCE_S = 0.1, 10.0
-"""When the operator is warned of a rate limit: less than SCARCE_SHARE of it is left, and it is renewed only after more
-than SCARCE_S seconds.
+"""When the operator is warned of a rate limit: less than SCARCE_SHARE of it is left, and it is renewed only
+after more than SCARCE_S seconds.
 
-Then the calls are used up faster than they are renewed: at an even rate, the last tenth of a minute's calls lasts six
-seconds.
+Then the calls are used up faster than they are renewed: at an even rate, the last tenth of a minute's calls
+lasts six seconds.
 """
 SCARCE_EVERY_S = 3600.0
 """The minimum time between two of these warnings."""
@@ -65,7 +67,9 @@ NO_SUCH_CALL = (404, 405, 410, 501)
 PROXY_REFUSALS = (401, 403)
 """The HTTP statuses with which a proxy in front of the chat may refuse an expired token."""
 HELPED_PAUSE_S, USELESS_PAUSE_S = 5.0, 60.0
-"""How long a proxy's refusals of a user count against the chat after a new token has helped, and after it has not."""
+"""How long a proxy's refusals of a user count against the chat after a new token has helped, and after it has
+not.
+"""
 
 T = TypeVar("T")
 
@@ -114,18 +118,25 @@ class ApiCall:
     body: Callable[[Version], Mapping[str, Any] | bytes] | None
     """Makes the body for a version of the API; a mapping is sent as JSON. None if the call has no body."""
     user: str = ""
-    """The user whose token is sent. Empty for the server's token, whose calls do not count against a user's rate limit. Without
-    the application's secret there is no such token, and the canary's own is sent."""
+    """The user whose token is sent. Empty for the server's token, whose calls do not count against a user's
+    rate limit. Without the application's secret there is no such token, and the canary's own is sent.
+    """
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
 def post(path: str, body: Mapping[str, Any], user: str = "", connection: str = "") -> ApiCall:
-    """Return a POST whose body is the same in both versions. `connection` is the id of the websocket that it concerns."""
+    """Return a POST whose body is the same in both versions.
+
+    `connection` is the id of the websocket that it concerns.
+    """
     return ApiCall("POST", path, {"connection_id": connection} if connection else {}, lambda _: body, user)
 
 
 def channel_path(channel: str) -> str:
-    """Return the path of a channel that is named `type:id`. The id of a direct conversation begins with `!`."""
+    """Return the path of a channel that is named `type:id`.
+
+    The id of a direct conversation begins with `!`.
+    """
     kind, _, name = channel.partition(":")
     return f"/channels/{quote(kind, safe='')}/{quote(name, safe='!')}"
 
@@ -190,11 +201,17 @@ class Api:
 
     @property
     def is_server(self) -> bool:
-        """Whether the shard has the application's secret, which signs the server's token. Without it, all calls are a user's."""
+        """Whether the shard has the application's secret, which signs the server's token.
+
+        Without it, all calls are a user's.
+        """
         return self._issued is None
 
     async def user_token(self, name: str, *, may_wait: bool = True) -> str:
-        """Return the token of the user `name`. With `may_wait`, the `token_command` may run to renew one that is still valid."""
+        """Return the token of the user `name`.
+
+        With `may_wait`, the `token_command` may run to renew one that is still valid.
+        """
         if self._issued is None:
             return self.tokens.user(name)
         return await self._issued.user(name, may_wait=may_wait)
@@ -227,9 +244,10 @@ class Api:
             self._renewable_at[user] = trio.current_time() + HELPED_PAUSE_S
 
     async def attach(self, canary: Canary, call: ApiCall) -> httpx.Response:
-        """Make a call to `canary.url` that prepares a session, for example one that creates a channel. Return the answer.
+        """Make a call to `canary.url` that prepares a session, for example one that creates a channel.
 
-        Raises AttachError if the call does not succeed, and OwnFault if this machine could not connect.
+        Return the answer. Raises AttachError if the call does not succeed, and OwnFault if this machine could
+        not connect.
         """
         return self._accepted(canary, await self._exchange(self._calls.attach, canary, call))
 
@@ -248,7 +266,10 @@ class Api:
         return _read(await self.attach(canary, call), call, kind)
 
     async def attach_reading_if_offered(self, canary: Canary, call: ApiCall, kind: type[T]) -> T | None:
-        """Make a call as `attach_reading` does. Return None if the chat does not have the call, or a proxy forbids it."""
+        """Make a call as `attach_reading` does.
+
+        Return None if the chat does not have the call, or a proxy forbids it.
+        """
         response = await self._exchange(self._calls.attach, canary, call)
         if response.status_code in (*NO_SUCH_CALL, 403):
             return None
@@ -259,10 +280,11 @@ class Api:
         await self._calls.connect_ahead(canary, needed_at)
 
     async def send(self, canary: Canary, call: ApiCall) -> tuple[httpx.Response, float]:
-        """Make the call that sends a heartbeat. Return the response, whatever its status, and its monotonic arrival time.
+        """Make the call that sends a heartbeat.
 
-        Raises SendRefused if the server could not be reached, SendUnanswered if the request was sent but not answered,
-        SenderRefused if a proxy has refused a token that was then renewed, and OwnFault if this machine could not connect.
+        Return the response, whatever its status, and its monotonic arrival time. Raises SendRefused if the
+        server could not be reached, SendUnanswered if the request was sent but not answered, SenderRefused if
+        a proxy has refused a token that was then renewed, and OwnFault if this machine could not connect.
         """
         answered_at = 0.0
 
@@ -319,9 +341,11 @@ class Api:
         call: ApiCall,
         is_send: bool = False,
     ) -> httpx.Response:
-        # A call that was rejected because of its path or token is repeated once: the chat has not read it yet.
+        # A call that was rejected because of its path or token is repeated once: the chat has not read it
+        # yet.
         version = self._version
-        # A send does not wait for the renewal of a token that is still valid: the delay would count as the chat's.
+        # A send does not wait for the renewal of a token that is still valid: the delay would count as the
+        # chat's.
         may_wait = not is_send
         response = await ask(canary, await self._request(canary, call, version, may_wait))
         if response.status_code in NO_SUCH_CALL:
@@ -364,8 +388,8 @@ class Api:
             return ""
         self._scarce_at = now + SCARCE_EVERY_S
         return (
-            f"{self._shard.name} has {allowance.remaining} of {allowance.limit} calls left until {allowance.until}, "
-            "and refuses heartbeats beyond that"
+            f"{self._shard.name} has {allowance.remaining} of {allowance.limit} calls left until "
+            f"{allowance.until}, and refuses heartbeats beyond that"
         )
 
     def _caller(self, canary: Canary, call: ApiCall) -> str:
@@ -408,7 +432,7 @@ def _is_object(content: bytes) -> bool:
         return False
 
 
-# --- limits --------------------------------------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -426,8 +450,9 @@ _FIRST_NUMBER = re.compile(r"\s*([0-9]{1,10})\s*(?:,|$)")
 
 
 def _rate_limit_in(headers: Mapping[str, str]) -> _RateLimit | None:
-    # If several proxies count calls, each appends its own numbers to the headers. The first number is the shard's. It has
-    # at most ten digits, which is enough for the seconds of Unix time until the year 2286. A longer one has another unit.
+    # If several proxies count calls, each appends its own numbers to the headers. The first number is the
+    # shard's. It has at most ten digits, which is enough for the seconds of Unix time until the year 2286. A
+    # longer one has another unit.
     numbers = []
     for name in ("x-ratelimit-limit", "x-ratelimit-remaining", "x-ratelimit-reset"):
         if (first := _FIRST_NUMBER.match(headers.get(name, ""))) is None:
@@ -436,7 +461,7 @@ def _rate_limit_in(headers: Mapping[str, str]) -> _RateLimit | None:
     return _RateLimit(*numbers)
 
 
-# --- errors ------------------------------------------------------------------------------------------------------
+# --- errors -------------------------------------------------------------------------------------------------
 
 
 class Error(msgspec.Struct):
@@ -451,7 +476,10 @@ _decode_error = msgspec.json.Decoder(Error).decode
 
 @dataclass(frozen=True, slots=True)
 class StreamErrorResponse:
-    """An error answer of the REST API. `code` is Stream Chat's error code, or None if another server answered."""
+    """An error answer of the REST API.
+
+    `code` is Stream Chat's error code, or None if another server answered.
+    """
 
     status: int
     code: int | None
@@ -464,7 +492,10 @@ class StreamErrorResponse:
 
 
 def problem_in(status: int, content: bytes | bytearray) -> StreamErrorResponse:
-    """Return the error in an answer with this status and body. One of another server, such as a proxy, has no code."""
+    """Return the error in an answer with this status and body.
+
+    One of another server, such as a proxy, has no code.
+    """
     try:
         error = _decode_error(content)
     except JUNK:
@@ -483,7 +514,10 @@ def problem_of(response: httpx.Response) -> StreamErrorResponse:
         return problem
     if allowance.remaining:
         # Stream also limits calls per second, which the headers do not show.
-        budget = f"another limit is used up; {allowance.remaining} of {allowance.limit} calls remain until {allowance.until}"
+        budget = (
+            f"another limit is used up; {allowance.remaining} of {allowance.limit} calls remain until "
+            f"{allowance.until}"
+        )
     else:
         budget = f"the rate limit of {allowance.limit} calls is used up until {allowance.until}"
     return StreamErrorResponse(problem.status, problem.code, f"{budget} ({problem.message})")
@@ -491,8 +525,14 @@ def problem_of(response: httpx.Response) -> StreamErrorResponse:
 
 REMEDIES = {
     2: "the shard does not know this `api_key`: check `api_key` of shard `{shard}`",
-    5: "the shard cannot read the token: check that `api_key` and the secret of shard `{shard}` belong together",
-    40: "the token was new, so this machine's clock is an hour or more behind the server's: correct the wrong one",
+    5: (
+        "the shard cannot read the token: check that `api_key` and the secret of shard `{shard}` "
+        "belong together"
+    ),
+    40: (
+        "the token was new, so this machine's clock is an hour or more behind the server's: "
+        "correct the wrong one"
+    ),
     41: "the token was new, so this machine's clock is ahead of the server's: correct the wrong one",
     42: "the token was new, so this machine's clock is ahead of the server's: correct the wrong one",
     43: "the secret of shard `{shard}` is not the one of this `api_key`: check `secret_env` or `secret_file`",
@@ -509,13 +549,16 @@ INVALID_INPUT, DOES_NOT_EXIST = 4, 16
 BEYOND_REPLAY = re.compile("too old|too many events", re.IGNORECASE)
 USER_IS_GONE = re.compile(r"\buser.*\b(deleted|deactivated)\b", re.IGNORECASE)
 NEW_USERS = (
-    "Stream does not create a deleted or deactivated user again: restore the user, or rename the region in the "
-    "configuration, which gives its test clients new user ids"
+    "Stream does not create a deleted or deactivated user again: restore the user, "
+    "or rename the region in the configuration, which gives its test clients new user ids"
 )
 
 
 class BeyondReplay(LookFailed):
-    """Raised when `/sync` refuses a time that is more than 30 days or too many events ago. The chat works as it should."""
+    """Raised when `/sync` refuses a time that is more than 30 days or too many events ago.
+
+    The chat works as it should.
+    """
 
 
 class TokenRefused(Unauthorized):
@@ -529,13 +572,17 @@ class TokenRefused(Unauthorized):
 
 
 class ProxyRefused(WrongProtocol):
-    """Raised for a status of `PROXY_REFUSALS` from a server that is not Stream Chat. It may accept a new token."""
+    """Raised for a status of `PROXY_REFUSALS` from a server that is not Stream Chat.
+
+    It may accept a new token.
+    """
 
 
 def refusal(problem: StreamErrorResponse, where: str, shard: Shard) -> AttachError:
     """Return the error to raise if the server at `where` rejects a canary.
 
-    It is TokenRefused if a new token may help, Unauthorized if the operator must correct something, and else AttachError.
+    It is TokenRefused if a new token may help, Unauthorized if the operator must correct something, and else
+    AttachError.
     """
     reason = f"{where} refused the test client: {problem.text}"
     if problem.code in (INVALID_INPUT, DOES_NOT_EXIST) and USER_IS_GONE.search(problem.message):
@@ -566,18 +613,20 @@ def refused_attach(problem: StreamErrorResponse, where: str, shard: Shard) -> At
     return refusal(problem, where, shard)
 
 
-# --- tokens ------------------------------------------------------------------------------------------------------
+# --- tokens -------------------------------------------------------------------------------------------------
 
 
 class StreamTokenSigner:
     """Creates and keeps Stream Chat's tokens: one for each user, and the server's.
 
-    A token is kept until half of its life is over or the chat rejects one. Tokens are dated by the wall clock as it was at
-    the start, continued by the monotonic clock. So a wall clock that is set wrongly during the run does no harm.
+    A token is kept until half of its life is over or the chat rejects one. Tokens are dated by the wall clock
+    as it was at the start, continued by the monotonic clock. So a wall clock that is set wrongly during the
+    run does no harm.
 
-    After a rejection `renew` switches to the machine's current clock, and back the next time: the clock may have been wrong
-    at the start, or the machine was suspended for an hour that the monotonic clock did not count. All tokens issued before
-    some moment may also have been revoked, so the tokens after `renew` have a later issue time.
+    After a rejection `renew` switches to the machine's current clock, and back the next time: the clock may
+    have been wrong at the start, or the machine was suspended for an hour that the monotonic clock did not
+    count. All tokens issued before some moment may also have been revoked, so the tokens after `renew` have a
+    later issue time.
     """
 
     def __init__(self, secret: Secret | str, network: Network) -> None:
@@ -585,8 +634,9 @@ class StreamTokenSigner:
         self._network = network
         self._offset_s = self._first_offset_s = self._machine_offset_s()
         self._issued_from = -inf
-        """The earliest issue time of new tokens, in monotonic seconds. A shard whose clock is slow would reject them as
-        not yet valid."""
+        """The earliest issue time of new tokens, in monotonic seconds. A shard whose clock is slow would
+        reject them as not yet valid.
+        """
         self._kept: dict[str, tuple[str, float]] = {}
 
     def user(self, name: str) -> str:
@@ -594,15 +644,18 @@ class StreamTokenSigner:
         return self._token(name, {"user_id": name})
 
     def server(self) -> str:
-        """Return the token of the application's server. It has administrator rights, and the chat does not count its calls."""
+        """Return the token of the application's server.
+
+        It has administrator rights, and the chat does not count its calls.
+        """
         return self._token("", {"server": True})  # no canary has the empty name
 
     def renew(self, refused: str, code: int) -> None:
         """Discard all tokens after the chat has rejected `refused`, so that new ones are created when needed.
 
-        The others have the same secret and clock, so the chat would reject them too. The error code `code` shows whether
-        the signature or the date was wrong. If it was the date, new tokens are dated by the other clock, as the class
-        describes.
+        The others have the same secret and clock, so the chat would reject them too. The error code `code`
+        shows whether the signature or the date was wrong. If it was the date, new tokens are dated by the
+        other clock, as the class describes.
         """
         if all(refused != token for token, _ in self._kept.values()):
             return  # another canary's call has already renewed them

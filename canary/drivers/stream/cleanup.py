@@ -1,6 +1,7 @@
 """Deletes what canary has left in Stream Chat, and nothing else.
 
-Any user can copy the text and the custom fields of a message. So the author decides, and the creator of the channel: the chat sets both.
+Any user can copy the text and the custom fields of a message. So the author decides, and the creator of the
+channel: the chat sets both.
 """
 
 from collections.abc import Collection, Mapping, Sequence, Set
@@ -42,15 +43,22 @@ MESSAGES_MAX = 300
 OFFSET_MAX = 1000
 """The maximum number of channels that a query can skip, as documented by Stream."""
 CALL_EVERY_S = 1.1
-"""The time before a call of which only 60 a minute are allowed: any call of a user, and the truncations of the whole application."""
+"""The time before a call of which only 60 a minute are allowed: any call of a user, and the truncations of
+the whole application.
+"""
 SERVER_READS = 10
 """The server reads this many times as often."""
 PAGES_MAX = 300
 """The most pages of one channel that one run reads. It leaves the rest to the next run."""
 GAP_S = 0.001
-"""The distance between the time of a truncation and any message that must stay. Stream does not say whether the time itself counts."""
+"""The distance between the time of a truncation and any message that must stay.
+
+Stream does not say whether the time itself counts.
+"""
 CLOCK_AHEAD_MAX_S = 2.0
-"""A time up to which canary deletes may be this much later than the `Date` of the chat's answer, which has whole seconds."""
+"""A time up to which canary deletes may be this much later than the `Date` of the chat's answer, which has
+whole seconds.
+"""
 
 REGION_END = "-at-"
 """Separates the region from the node in the name of each canary that sends heartbeats."""
@@ -63,10 +71,12 @@ class _Replies(msgspec.Struct):
 
 
 async def sweep(api: Api, users: Sequence[Canary], channels: Collection[str], before_wall: float) -> None:
-    """Implement `ProbeDriver.sweep`. It deletes only what one of `users` has created and has the custom field of probes.
+    """Implement `ProbeDriver.sweep`.
 
-    A channel stays if another user has written in it, and a message stays if another user has replied to it. Stream cannot list files,
-    so one that was uploaded and never attached stays. Of more than 300 messages in a channel, the older ones are left to the next sweep.
+    It deletes only what one of `users` has created and has the custom field of probes. A channel stays if
+    another user has written in it, and a message stays if another user has replied to it. Stream cannot list
+    files, so one that was uploaded and never attached stays. Of more than 300 messages in a channel, the
+    older ones are left to the next sweep.
     """
     names = {user.name for user in users}
     first_failure = None
@@ -94,7 +104,8 @@ class _Sweep:
             creator = _name_of(channel.created_by)
             is_direct = ":!members-" in channel.cid and state.member_ids <= self._team
             if channel.cid in lasting_channels or is_direct:
-                # The creator's node may have left the configuration since. The name of each user begins with its region.
+                # The creator's node may have left the configuration since. The name of each user begins with
+                # its region.
                 if creator in self._team or creator.startswith(f"{self._user.region}-"):
                     await self._delete_messages(state)
                 continue
@@ -139,7 +150,10 @@ class _Sweep:
         return author == self._user.name and bool(probe_id) and is_old
 
     def _are_all_by_team(self, page: Sequence[msgspec.Raw]) -> bool:
-        """Return True if the team has written all messages. A full page proves nothing, because there may be more."""
+        """Return True if the team has written all messages.
+
+        A full page proves nothing, because there may be more.
+        """
         authors = {_name_of(_decoded(raw).user) for raw in page}
         return len(page) < MESSAGES_MAX and authors <= self._team
 
@@ -159,8 +173,8 @@ class _Sweep:
 class Truncation:
     """One run that deletes the heartbeats of `fleet` from before a Unix time.
 
-    To truncate a channel takes one call, but deletes the messages of everyone. So each message is read first, the oldest first, and
-    the channel is truncated only up to the first that no canary of the fleet has sent.
+    To truncate a channel takes one call, but deletes the messages of everyone. So each message is read first,
+    the oldest first, and the channel is truncated only up to the first that no canary of the fleet has sent.
     """
 
     def __init__(self, api: Api, asker: Canary, fleet: str, before_wall: float) -> None:
@@ -193,8 +207,9 @@ class Truncation:
             )
         if obstacle := await self._truncate_in_steps(channel):
             raise DriverError(
-                f"the message `{obstacle[:80]}` in the channel {channel} is not a heartbeat of this fleet, or has replies, and "
-                "canary deletes nothing after it; delete it for good, or give the fleet a `channel` of its own"
+                f"the message `{obstacle[:80]}` in the channel {channel} is not a heartbeat of this fleet, "
+                "or has replies, and canary deletes nothing after it; delete it for good, "
+                "or give the fleet a `channel` of its own"
             )
 
     async def _truncate_in_steps(self, channel: str) -> str:
@@ -262,7 +277,8 @@ class Truncation:
             response, _ = await self._api.send(self._asker, post(path, body))
         if self._before_wall > _date_of(response) + CLOCK_AHEAD_MAX_S:
             raise DriverError(
-                "this machine's clock is far ahead of the chat's, so new heartbeats would count as old; correct the clock"
+                "this machine's clock is far ahead of the chat's, so new heartbeats would count as old; "
+                "correct the clock"
             )
         return decode(response, kind)
 

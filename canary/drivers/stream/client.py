@@ -44,17 +44,27 @@ from canary.drivers.websocket import DatedConnection, ended_at_login, logging_in
 from canary.events import Canary
 
 NAMES_MAX = 100
-"""The maximum number of users in one upsert, and of members added to a channel at once, as documented by Stream."""
+"""The maximum number of users in one upsert, and of members added to a channel at once, as documented by
+Stream.
+"""
 QUERIED_USERS_MAX = 30
 """So many users are asked for at once. Their names are a part of the URL, which proxies limit to 8 kB."""
 CHANNELS_MAX = 30
 """The maximum number of channels in one query of channels, as documented by Stream."""
 FEW_CHANNELS = 2
-"""So many channels are asked for one by one, and more in one query: a user may make only 60 calls of a kind in a minute."""
+"""So many channels are asked for one by one, and more in one query: a user may make only 60 calls of a kind
+in a minute.
+"""
 UPDATE_EVERY_S = 0.2
-"""The time between two changes of members when many channels are prepared. The whole application may make 10 in a second."""
+"""The time between two changes of members when many channels are prepared.
+
+The whole application may make 10 in a second.
+"""
 NO_MESSAGES, ONE_MEMBER = {"message_limit": 0}, {"member_limit": 1}
-"""Options of a query of channels. Without them, each channel in the answer has 25 messages and 100 members, as documented by Stream."""
+"""Options of a query of channels.
+
+Without them, each channel in the answer has 25 messages and 100 members, as documented by Stream.
+"""
 
 T = TypeVar("T", bound=CheckedSession)
 
@@ -91,9 +101,9 @@ class StreamClient:
         self._api = api
 
     async def prepare(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
-        """Create the missing users and channels, and add the missing members. The first member of a channel is its owner.
+        """Create the missing users and channels, and add the missing members.
 
-        Raises as `Driver.prepare` does.
+        The first member of a channel is its owner. Raises as `Driver.prepare` does.
         """
         names = {channel: [member.name for member in members] for channel, members in channels.items()}
 
@@ -104,7 +114,10 @@ class StreamClient:
         await through_first(users, prepare_through)
 
     async def add_members(self, users: Sequence[Canary], creator: Canary, channels: Sequence[str]) -> None:
-        """Create the missing users, and add them to channels that `creator` has prepared. Raises as `Driver.prepare` does."""
+        """Create the missing users, and add them to channels that `creator` has prepared.
+
+        Raises as `Driver.prepare` does.
+        """
         door, members = users[0], [creator.name, *(user.name for user in users)]
         with self._api.logins.token(f"preparation by {door.name}", door.url):
             # Without the server's token each user must connect, and they do that one by one.

@@ -63,13 +63,19 @@ FOUND_MAX = 300
 BURST = 8
 """The number of heartbeats that several senders may put into one of many channels at about the same time."""
 READS_MAX = 3
-"""The most channels of one lookup in which a user asks for missing heartbeats by id. The agent asks again for the others."""
+"""The most channels of one lookup in which a user asks for missing heartbeats by id.
+
+The agent asks again for the others.
+"""
 REPLAYED_MAX = 2000
 """The most events that `/sync` returns, according to Stream's SDKs."""
 
 
 class StreamDriver(StreamProbes):
-    """The `canary.drivers.Driver` for Stream Chat, with one websocket for each canary. Create it with `open_driver`."""
+    """The `canary.drivers.Driver` for Stream Chat, with one websocket for each canary.
+
+    Create it with `open_driver`.
+    """
 
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
         super().__init__(shard, network)
@@ -94,8 +100,8 @@ class StreamDriver(StreamProbes):
         def session(websocket: DatedConnection, hello: Hello) -> StreamSession:
             return StreamSession(websocket, canary, hello.connection_id, self._fleet, self._recognise)
 
-        # An outsider has a session after the hello: its websocket is then registered with the node, which is enough to receive
-        # leaked messages.
+        # An outsider has a session after the hello: its websocket is then registered with the node, which is
+        # enough to receive leaked messages.
         return self._client.connect(canary, self._shard.channels if canary.member else (), session)
 
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
@@ -123,7 +129,8 @@ class StreamDriver(StreamProbes):
         channels = list(by_channel(heartbeats, self._shard))
         unknown: frozenset[HeartbeatId] = frozenset()
         if len(channels) > FEW_CHANNELS and not self._api.is_server:
-            # A user has one read by id a second. So one query finds what is there, and a read by id confirms an absence.
+            # A user has one read by id a second. So one query finds what is there, and a read by id confirms
+            # an absence.
             since_wall = min(heartbeat.due_wall for heartbeat in heartbeats)
             newest, node = await self._newest(asker, [channel for channel, _ in channels], since_wall)
             found = {heartbeat.id for heartbeat in newest}
@@ -170,7 +177,8 @@ class StreamDriver(StreamProbes):
         self, asker: Canary, channels: Sequence[str], since_wall: float
     ) -> tuple[list[wire.Recognised], str]:
         """Return the heartbeats in these channels since about a Unix time, and the node that answered."""
-        # The plan keeps all senders together within this limit. A channel may get twice its share, and all of a short time.
+        # The plan keeps all senders together within this limit. A channel may get twice its share, and all of
+        # a short time.
         sent_max = LIMITS.live_per_client_per_s * (self._network.wall() - since_wall)
         channel_count = max(self._shard.channel_count, FEW_CHANNELS)
         share = ceil(sent_max * 2 / channel_count)
@@ -197,15 +205,15 @@ class StreamDriver(StreamProbes):
             await self._wait_turn(asker, oracle)
 
     async def _wait_turn(self, asker: Canary, oracle: Oracle | None) -> None:
-        # Each user may make only so many calls of a kind in a minute. One is left for a retry, and one because a minute
-        # can begin and end with a call.
+        # Each user may make only so many calls of a kind in a minute. One is left for a retry, and one
+        # because a minute can begin and end with a call.
         with own_wait():
             await trio.sleep_until(self._next_look_at.get((asker.name, oracle), -inf))
         spacing_s = 60 / (LIMITS.calls_per_user_per_min - 2)
         self._next_look_at[asker.name, oracle] = trio.current_time() + spacing_s
 
 
-# --- answers to lookups ------------------------------------------------------------------------------------------
+# --- answers to lookups -------------------------------------------------------------------------------------
 
 
 class _MessageId(msgspec.Struct, gc=False):

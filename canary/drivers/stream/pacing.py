@@ -14,9 +14,10 @@ WINDOW_S = 1.1
 
 
 class PacedEndpoint(Enum):
-    """The endpoints whose limits the probes of a shard can reach. Each has its name at Stream and its calls per second.
+    """The endpoints whose limits the probes of a shard can reach.
 
-    That is a thirtieth of the limit for a minute. The one for a minute needs no count, because answers report it.
+    Each has its name at Stream and its calls per second. That is a thirtieth of the limit for a minute. The
+    one for a minute needs no count, because answers report it.
     """
 
     DELETE_FILE = "Delete File", 2
@@ -26,14 +27,20 @@ class PacedEndpoint(Enum):
 
 
 class Pacer:
-    """Counts the calls of one driver. Other agents and the application's own calls may still use up a limit."""
+    """Counts the calls of one driver.
+
+    Other agents and the application's own calls may still use up a limit.
+    """
 
     def __init__(self) -> None:
         self._turns = {endpoint: deque[float](maxlen=endpoint.value[1]) for endpoint in PacedEndpoint}
         """The monotonic times of the last calls, which may lie in the future."""
 
     async def wait_turn(self, endpoint: PacedEndpoint, wait_max_s: float = inf) -> None:
-        """Wait until one more call is allowed. Raises SenderRefused at once if that takes longer than `wait_max_s`."""
+        """Wait until one more call is allowed.
+
+        Raises SenderRefused at once if that takes longer than `wait_max_s`.
+        """
         name, calls_per_s = endpoint.value
         turns, now = self._turns[endpoint], trio.current_time()
         turn_at = max(now, turns[0] + WINDOW_S) if len(turns) == calls_per_s else now

@@ -1,4 +1,7 @@
-"""The `canary.drivers.probes.ProbeDriver` for Stream Chat. `actions` has the requests, and `signals` has the events."""
+"""The `canary.drivers.probes.ProbeDriver` for Stream Chat.
+
+`actions` has the requests, and `signals` has the events.
+"""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -51,14 +54,17 @@ SUPPORT = {
     "catch_up": Support(),
     "idle_session": Support(keeps_quiet=True),
     "webhook": Support(
-        "the shard has the secret, and a webhook of the application for `message.new` leads to the agent, directly or forwarded "
-        "unchanged",
+        "the shard has the secret, and a webhook of the application for `message.new` leads to the agent, "
+        "directly or forwarded unchanged",
         needs_listener=True,
     ),
 }
 GAPS = {
     "login": "Stream has no login: the application signs the tokens, and `connect` presents one",
-    "push": "Stream sends push notifications only to Apple, Google, Huawei and Xiaomi, where the agent cannot receive them",
+    "push": (
+        "Stream sends push notifications only to Apple, Google, Huawei and Xiaomi, "
+        "where the agent cannot receive them"
+    ),
 }
 WAIT_MAX_S = 5.0
 """A call waits this long at most for its turn, because the deadline of a search is running meanwhile."""
@@ -165,7 +171,8 @@ class StreamProbes:
             await self.wait_turn(user, action)
         self._with_turn.discard(action.id)
         match action:
-            # These deletions would take the other user's message too. The sweep reads what is there before it deletes.
+            # These deletions would take the other user's message too. The sweep reads what is there before it
+            # deletes.
             case probes.Delete() if self._foreign.are_in(action.target):
                 raise probes.Withheld("another user has replied to the message, so canary does not delete it")
             case probes.DeleteChannel() if self._foreign.are_in(action.channel):
@@ -183,7 +190,8 @@ class StreamProbes:
             case probes.Post(hooked=True):
                 await self._require_webhook(user)
             case probes.RemoveMember() if self._sessions.get(action.member.name):
-                # Stream does not promise to end the watch of a removed member, and advises clients to end it themselves.
+                # Stream does not promise to end the watch of a removed member, and advises clients to end it
+                # themselves.
                 await self._call(action.member, StopWatching(action.id, action.channel, action.traceparent))
         return await self._call(user, action)
 
@@ -213,7 +221,8 @@ class StreamProbes:
         return response, at
 
     async def _require_switch(self, user: Canary, channel: str, switch: str) -> None:
-        # Some calls succeed although their function is switched off, and cause no event. Stream's clients read the switches too.
+        # Some calls succeed although their function is switched off, and cause no event. Stream's clients
+        # read the switches too.
         kind = channel.partition(":")[0]
         if not switch or (kind, switch) in self._switched_on:
             return

@@ -22,7 +22,10 @@ from canary.events import UNKNOWN, Canary, HeartbeatId
 
 
 class CheckedSession(LiveSession):
-    """Base class of the sessions with Stream Chat. It sends the health checks. `_handle` must pass each frame to `_note`."""
+    """Base class of the sessions with Stream Chat.
+
+    It sends the health checks. `_handle` must pass each frame to `_note`.
+    """
 
     _patience_s = 35.0
     _ask_checks = ASK_CHECKS
@@ -41,7 +44,10 @@ class CheckedSession(LiveSession):
         """Other messages received since the last of these health checks."""
 
     def _note(self, kind: object, error: Error | None) -> None:
-        """Count a frame with this `type` and `error`. Raises SessionEnded if the chat ends the session with it."""
+        """Count a frame with this `type` and `error`.
+
+        Raises SessionEnded if the chat ends the session with it.
+        """
         if kind == "health.check":
             self._asks = 0
         elif error is not None and kind in (None, "", "connection.error"):  # a user's event has any fields
@@ -98,16 +104,25 @@ class _Message(msgspec.Struct, gc=False):
     text: Any = None
     canary: Any = None
     custom: Any = None
-    """Where version 2 of the API puts custom fields. Stream does not document which version the websocket uses."""
+    """Where version 2 of the API puts custom fields.
+
+    Stream does not document which version the websocket uses.
+    """
 
 
 class _Event(msgspec.Struct, gc=False):
     type: Any = None
     message: msgspec.Raw = msgspec.Raw(b"null")
     error: Error | None = None
-    """Set when the chat ends the session, for example because the token was revoked. Clients may reconnect after that."""
+    """Set when the chat ends the session, for example because the token was revoked.
+
+    Clients may reconnect after that.
+    """
     traceparent: Any = None
-    """Not a field of Stream's. A chat that joins the heartbeat's trace may name the span here that delivered the event."""
+    """Not a field of Stream's.
+
+    A chat that joins the heartbeat's trace may name the span here that delivered the event.
+    """
     span_start_ns: Any = None
     """Not a field of Stream's either. When that span began, in nanoseconds since 1970."""
 
@@ -130,7 +145,8 @@ Recognise = Callable[[bytes], wire.Recognised | None]
 def recogniser(fleet: str) -> Recognise:
     """Return a function that finds the heartbeat of `fleet` in a chat message, given as JSON.
 
-    It remembers recent messages, because all canaries of a channel receive the same one, each in an event of its own.
+    It remembers recent messages, because all canaries of a channel receive the same one, each in an event of
+    its own.
     """
     recent = RecentHeartbeats()
 
@@ -161,8 +177,8 @@ SPAN_START_NS_MAX = 2**63
 
 
 def _fan_out(event: _Event, heartbeat: HeartbeatId) -> tuple[str, float | None]:
-    # Returns the id of the server's span and the Unix time of its begin. The id is empty unless the span is recorded and belongs
-    # to the heartbeat's own trace.
+    # Returns the id of the server's span and the Unix time of its begin. The id is empty unless the span is
+    # recorded and belongs to the heartbeat's own trace.
     if not (span_id := server_span_id(event.traceparent, heartbeat)):
         return "", None
     start_ns = event.span_start_ns

@@ -24,13 +24,19 @@ from canary.events import Canary
 from canary.http.body import text_fields
 
 EDIT_FIELD = "canary_probe_edit"
-"""The custom field with the id of an `Edit`. Stream also sends `message.updated` for other reasons, such as a reply."""
+"""The custom field with the id of an `Edit`.
+
+Stream also sends `message.updated` for other reasons, such as a reply.
+"""
 WRITTEN_MAX = 1000
 """So many channels and threads are remembered in which other people have written."""
 SKEW_S = 5.0
 """A position lies this long before the last event, because the clocks of the chat's nodes differ."""
 WEBHOOK_BYTES_MAX = 2**17
-"""The largest webhook that is read, after unpacking. One about a probe lists at most nine members, and has a few kB."""
+"""The largest webhook that is read, after unpacking.
+
+One about a probe lists at most nine members, and has a few kB.
+"""
 
 
 class StreamEvent(msgspec.Struct):
@@ -206,8 +212,8 @@ class SignalSession(CheckedSession):
             self._signals.add(self._for_channel(signal, event) if signal.notice is Notice.UNREAD else signal)
 
     def _for_channel(self, unread: Signal, event: StreamEvent) -> Signal:
-        # Events have only the sum of all channels, and an announcement to all users stays unread in one of them. So a
-        # channel counts as read if marking it has lowered the sum.
+        # Events have only the sum of all channels, and an announcement to all users stays unread in one of
+        # them. So a channel counts as read if marking it has lowered the sum.
         is_read = event.type == "notification.mark_read" and unread.count < self._unread_total
         self._unread_total = unread.count
         return replace(unread, count=0) if is_read else unread
@@ -222,7 +228,8 @@ class SignalSession(CheckedSession):
 def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
     """Implement `ProbeDriver.read_hook`.
 
-    Only a body with the right signature is parsed. A probe must report a wrong one, so its id is then only searched for.
+    Only a body with the right signature is parsed. A probe must report a wrong one, so its id is then only
+    searched for.
     """
     headers, api_key = request.headers, shard.options["api_key"]
     is_webhook = request.method == "POST" and ("x-signature" in headers or "x-webhook-id" in headers)
@@ -244,7 +251,8 @@ def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
 
 
 def _of_another_key(body: bytes, signing_key: str, shard: Shard, at: float) -> HookAnswer | None:
-    # If it is about a probe of this shard, the application has a newer key. A webhook of another application matches no probe.
+    # If it is about a probe of this shard, the application has a newer key. A webhook of another application
+    # matches no probe.
     error = StaleSetting(
         f"the webhook is signed with the secret of the API key `{signing_key}`, so it cannot be verified",
         f"give shard `{shard.name}` that `api_key` and its secret, because Stream signs with the newest key",

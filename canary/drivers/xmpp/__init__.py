@@ -1,19 +1,20 @@
 """Driver for XMPP: one stream for each canary over a websocket.
 
-By default canaries talk one to one: a heartbeat is sent as one message to the account of each member, the sender
-included. With the option `rooms` they meet in group chats (XEP-0045).
+By default canaries talk one to one: a heartbeat is sent as one message to the account of each member, the
+sender included. With the option `rooms` they meet in group chats (XEP-0045).
 
-One to one, a sender writes only to the canaries of its own agent. Otherwise the server would store messages for an agent that does
-not run. The canaries of an agent without a sender log in to the accounts of the region that sends, like a second device of the same
-person, and the server delivers each message to both (RFC 6121, section 8.5.2.1.1).
-If several regions send, all use the accounts of the shard's own region in this way.
+One to one, a sender writes only to the canaries of its own agent. Otherwise the server would store messages
+for an agent that does not run. The canaries of an agent without a sender log in to the accounts of the region
+that sends, like a second device of the same person, and the server delivers each message to both (RFC 6121,
+section 8.5.2.1.1). If several regions send, all use the accounts of the shard's own region in this way.
 
-`stored` reads the asker's own archive, or the room's (XEP-0313). A message that is only in its sender's archive is
-lost for its receiver. A client that was disconnected reads the same archive, so there is no separate replay.
+`stored` reads the asker's own archive, or the room's (XEP-0313). A message that is only in its sender's
+archive is lost for its receiver. A client that was disconnected reads the same archive, so there is no
+separate replay.
 
-An acknowledgement (XEP-0198) means that the server has received a message. No XMPP server promises what happens to it
-after that. A session whose connection broke is resumed if the server still has it. The server then delivers the
-messages that it held back: they are late, not lost.
+An acknowledgement (XEP-0198) means that the server has received a message. No XMPP server promises what
+happens to it after that. A session whose connection broke is resumed if the server still has it. The server
+then delivers the messages that it held back: they are late, not lost.
 """
 
 from contextlib import AbstractAsyncContextManager, aclosing
@@ -54,7 +55,8 @@ CAPABILITIES: Capabilities = Capabilities(
     limits=Limits(
         20,
         300,
-        "a small server handles this load easily; many limit clients to less until configured: docs/howto/xmpp.md",
+        "a small server handles this load easily; many limit clients to less until configured: "
+        "docs/howto/xmpp.md",
     ),
     secret="The password of the test clients' accounts.",
     options=(
@@ -73,7 +75,10 @@ CAPABILITIES: Capabilities = Capabilities(
     notices=frozenset(MATCHERS),
     gaps=GAPS,
     deletes_probes=False,  # a retraction would only be one more message in the archive
-    clean_up="on ejabberd, run the clean-up of docs/howto/xmpp.md daily; Prosody deletes them after a week by default",
+    clean_up=(
+        "on ejabberd, run the clean-up of docs/howto/xmpp.md daily; "
+        "Prosody deletes them after a week by default"
+    ),
 )
 
 

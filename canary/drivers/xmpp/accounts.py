@@ -35,7 +35,9 @@ class XmppAccounts:
         self._domain = shard.options["domain"]
         self._policy = LoginPolicy(shard)
         self._existing: set[CanaryName] = set()
-        """The accounts that `create_if_missing` has logged in to, and that the server has not refused since."""
+        """The accounts that `create_if_missing` has logged in to, and that the server has not refused
+        since.
+        """
 
     @asynccontextmanager
     async def connected(self, url: str) -> AsyncIterator[XmlConnection]:
@@ -56,13 +58,17 @@ class XmppAccounts:
             if status >= 500 or status == 429:
                 return AttachError(f"{url} refused the test client: HTTP {status}")
             return WrongProtocol(
-                f"{url} opens no websocket for XMPP: HTTP {status}; most servers do at /ws, prosody at /xmpp-websocket"
+                f"{url} opens no websocket for XMPP: HTTP {status}; most servers do at /ws, "
+                "prosody at /xmpp-websocket"
             )
 
         return open_shard_websocket(self._shard, self._network, url, "", CHAT, refusal, subprotocols=["xmpp"])
 
     async def log_in(self, connection: XmlConnection, url: str, name: CanaryName) -> XmppLogin:
-        """Prove the password of an account, and return the login, ready for `bind` or `resume`. Raises AttachError and LoginHeld."""
+        """Prove the password of an account, and return the login, ready for `bind` or `resume`.
+
+        Raises AttachError and LoginHeld.
+        """
         login = self._new_login(connection, url)
         async with self._presenting_password(url, name):
             try:
@@ -74,7 +80,10 @@ class XmppAccounts:
         return login
 
     async def create_if_missing(self, url: str, name: CanaryName) -> None:
-        """Register the account unless it exists. Raises AttachError, LoginHeld, and OwnFault if this machine could not connect."""
+        """Register the account unless it exists.
+
+        Raises AttachError, LoginHeld, and OwnFault if this machine could not connect.
+        """
         # A preparation that a limit has interrupted continues with the next account.
         if name in self._existing:
             return
@@ -103,7 +112,8 @@ class XmppAccounts:
                 with self._translating_refusals(name):
                     yield
         except LoginFailure as failure:
-            # This is outside the policy, because no password was sent. An ejabberd that is starting gives the same answer.
+            # This is outside the policy, because no password was sent. An ejabberd that is starting gives the
+            # same answer.
             if failure.condition == "host-unknown" and not self._existing:
                 raise Unauthorized(
                     f"{url} does not serve {self._domain}", "check `domain`", code=failure.code
@@ -123,8 +133,8 @@ class XmppAccounts:
             raise
 
     def _new_login(self, connection: XmlConnection, url: str) -> XmppLogin:
-        # Only `Sockets` sends anything to other machines as `url` says. `canary driver-check` makes TLS connections itself,
-        # and gives the driver an address without TLS.
+        # Only `Sockets` sends anything to other machines as `url` says. `canary driver-check` makes TLS
+        # connections itself, and gives the driver an address without TLS.
         is_secure = isinstance(connection, TcpConnection) and connection.is_secure
         is_secret = is_secure or not isinstance(self._network, Sockets)
         return XmppLogin(connection, url, self._domain, is_secret or None)
@@ -140,8 +150,8 @@ class XmppAccounts:
             if self._policy.was_refused(name):
                 raise self._other_password_error(url, name) from None
             is_new = False  # another agent may have created it since the first login
-        # ejabberd counts failed logins for each address, and bans it after 20 (mod_fail2ban). A login that succeeds
-        # sets the count to zero.
+        # ejabberd counts failed logins for each address, and bans it after 20 (mod_fail2ban). A login that
+        # succeeds sets the count to zero.
         try:
             await login.authenticate(features, name, self._shard.secret.reveal())
         except NoAccount:
@@ -160,5 +170,6 @@ class XmppAccounts:
             f"{url} has no account {name}@{self._domain} with this password{more}",
             "create one for every test client that `canary config --json` lists, "
             f"with the secret of shard `{self._shard.name}` as password, "
-            f"such as `ejabberdctl register {name} {self._domain} PASSWORD`, or allow registration (XEP-0077) from here",
+            f"such as `ejabberdctl register {name} {self._domain} PASSWORD`, "
+            "or allow registration (XEP-0077) from here",
         )

@@ -80,23 +80,30 @@ PAGE = 250
 SEARCHED_MAX = 20_000
 """The most messages that one search keeps: those of an hour in a busy archive."""
 RATE_S = 15.0
-"""Time limit for measuring how fast the server reads from a client. Without such a limit on the server it takes some
-milliseconds, with the defaults of prosody and ejabberd 4 to 6 s."""
+"""Time limit for measuring how fast the server reads from a client. Without such a limit on the server it
+takes some milliseconds, with the defaults of prosody and ejabberd 4 to 6 s.
+"""
 NEW_ROOMS_MAX = 8
-"""The rooms that one session creates. Many more would not fit into the time of a login, or the 20 kB that ejabberd reads at once."""
+"""The rooms that one session creates.
+
+Many more would not fit into the time of a login, or the 20 kB that ejabberd reads at once.
+"""
 REST = 3
 """After a search in an archive, the address is left alone for REST times as long as the search took.
 
-An archive can only be read from a point in time on, not by message id. So a search reads many messages, and some
-servers do nothing else meanwhile.
+An archive can only be read from a point in time on, not by message id. So a search reads many messages, and
+some servers do nothing else meanwhile.
 """
 SLACK_S = 5.0
-"""An archive is read from this long before the oldest heartbeat, because the server's clock may differ from this
-machine's."""
+"""An archive is read from this long before the oldest heartbeat, because the server's clock may differ from
+this machine's.
+"""
 REPORT_ROOM = 1.5
-"""One to one, heartbeats contain a report for other agents only if the server reads this many times as fast as they need without it.
+"""One to one, heartbeats contain a report for other agents only if the server reads this many times as fast
+as they need without it.
 
-A report makes a heartbeat of average size longer by a tenth, and by half while many heartbeats fail."""
+A report makes a heartbeat of average size longer by a tenth, and by half while many heartbeats fail.
+"""
 NOT_PERMITTED = ("forbidden", "not-allowed", "not-authorized")
 """The error conditions with which a server refuses a search to this user."""
 
@@ -116,7 +123,10 @@ class XmppDriver(XmppProbes):
         self._rooms = {channel: room_of(channel, rooms) for channel in shard.channels if rooms}
         """Channel -> address of its room. Empty if canaries talk one to one."""
         self.speedup_max = inf
-        """How many times as often as usual a canary may send while a failure is suspected. The fleet reads this."""
+        """How many times as often as usual a canary may send while a failure is suspected.
+
+        The fleet reads this.
+        """
         self._has_room_for_reports = True
         """Whether heartbeats may contain a report for other agents."""
         self._is_guest = False
@@ -154,7 +164,8 @@ class XmppDriver(XmppProbes):
         self._lost.pop(user.name, None)
 
     async def _check_rate(self, sender: Canary) -> None:
-        # Raises Unauthorized if the server limits how fast it reads from one client, and the heartbeats of a canary need more.
+        # Raises Unauthorized if the server limits how fast it reads from one client, and the heartbeats of a
+        # canary need more.
         small, large = (self._size(sender, size) for size in ("small", "large"))
         needed = (5 * small + 2 * large) / 7 / self._period_s  # the mix of `canary.plan.shape_of`
         for is_last in (False, True):  # twice, because a busy server may seem to have a limit once
@@ -197,8 +208,8 @@ class XmppDriver(XmppProbes):
         return sum(len(stanza.encode()) for stanza in self._stanzas(heartbeat))
 
     async def _create_rooms(self, url: str, canaries: Sequence[Canary]) -> None:
-        # One canary joins alone. If two are the first to join at the same time, a cluster may put one of them into a
-        # separate room.
+        # One canary joins alone. If two are the first to join at the same time, a cluster may put one of them
+        # into a separate room.
         maker = next((canary for canary in canaries if canary.member and canary.url == url), None)
         if maker is None:
             return
@@ -232,8 +243,8 @@ class XmppDriver(XmppProbes):
     async def _open_session(
         self, canary: Canary, receives: bool, only: Sequence[str] = ()
     ) -> AsyncIterator["XmppSession"]:
-        # A session that is not read must not be available to others: the server would give it the messages that wait for
-        # the canary's next session. It joins all rooms unless `only` names some.
+        # A session that is not read must not be available to others: the server would give it the messages
+        # that wait for the canary's next session. It joins all rooms unless `only` names some.
         async with AsyncExitStack() as after_close, self._accounts.connected(canary.url) as connection:
             with stage("login"), logging_in(canary.url):
                 stream, is_new = await self._log_in(connection, canary, receives)
@@ -253,14 +264,16 @@ class XmppDriver(XmppProbes):
                     await session.enter(receives)
                 session.build = await session.version(self._domain, self._shard.node_from)
             return
-        # The own server is asked separately, so that the silence of the other one is not taken for its failure.
+        # The own server is asked separately, so that the silence of the other one is not taken for its
+        # failure.
         with trio.move_on_after(HELLO_S) as joining:
             await session.enter(receives, is_remote=True)
         with logging_in(url):
             session.build = await session.version(self._domain, self._shard.node_from)
         if joining.cancelled_caught:
             raise RemoteRoomError(
-                f"{self._domain} works, but {rooms_server}, the server of the rooms, did not answer within {HELLO_S:g} s"
+                f"{self._domain} works, but {rooms_server}, the server of the rooms, "
+                f"did not answer within {HELLO_S:g} s"
             )
 
     async def _log_in(
@@ -363,7 +376,10 @@ class XmppDriver(XmppProbes):
         return LookForbidden(problem, remedy)
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
-        """Raise LookFailed. XMPP has no separate replay: a client that reconnects reads the archive that `stored` searches."""
+        """Raise LookFailed.
+
+        XMPP has no separate replay: a client that reconnects reads the archive that `stored` searches.
+        """
         raise LookFailed("XMPP has no replay besides its archive")
 
 
@@ -463,8 +479,9 @@ class XmppSession:
     async def enter(self, is_heard: bool, is_remote: bool = False) -> None:
         """Join all rooms. Raises AttachError if a step fails.
 
-        Set `is_heard` if this session receives heartbeats: it is then first announced as available, so that the server
-        delivers to it. Set `is_remote` if another server has the rooms: their errors then raise RemoteRoomError.
+        Set `is_heard` if this session receives heartbeats: it is then first announced as available, so that
+        the server delivers to it. Set `is_remote` if another server has the rooms: their errors then raise
+        RemoteRoomError.
         """
         try:
             if is_heard:
@@ -488,10 +505,11 @@ class XmppSession:
             raise AttachError(problem) from error
 
     async def version(self, domain: str, node_from: NodeFrom | None = None) -> str:
-        """Return the version of the server for `domain`, or `unknown`. Raises AttachError if the session ended.
+        """Return the version of the server for `domain`, or `unknown`.
 
-        Any answer also proves that the server has processed the presence that was sent before.
-        `node` becomes the name that `node_from` finds in it or in the handshake.
+        Raises AttachError if the session ended. Any answer also proves that the server has processed the
+        presence that was sent before. `node` becomes the name that `node_from` finds in it or in the
+        handshake.
         """
         node, build = await node_and_build(self._stream, domain, node_from)
         self.node = node or self.node
@@ -500,10 +518,11 @@ class XmppSession:
     async def send(
         self, heartbeat: HeartbeatId, stanzas: Sequence[str], receivers: Iterable[str] = ()
     ) -> float:
-        """Send the copies of a heartbeat, one stanza for each receiver. Return the monotonic time when all were acknowledged.
+        """Send the copies of a heartbeat, one stanza for each receiver.
 
-        Raises SendRefused if the server returned every copy as an error; if it returned only some, the heartbeat counts as
-        sent. Raises SessionEnded if the session ends first.
+        Return the monotonic time when all were acknowledged. Raises SendRefused if the server returned every
+        copy as an error; if it returned only some, the heartbeat counts as sent. Raises SessionEnded if the
+        session ends first.
         """
         self._receivers.update(receivers)
         refusals = self._refusals[heartbeat] = []
@@ -555,7 +574,10 @@ class XmppSession:
         return found
 
     async def are_archiving(self, archives: Iterable[str]) -> bool:
-        """Return whether the server archives the messages of all these accounts and rooms at present. See `is_archiving`."""
+        """Return whether the server archives the messages of all these accounts and rooms at present.
+
+        See `is_archiving`.
+        """
         return all(
             await ask_each(list(archives), partial(is_archiving, self._stream, is_room=bool(self._rooms)))
         )

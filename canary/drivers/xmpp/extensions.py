@@ -1,6 +1,7 @@
 """The XMPP extensions that both heartbeats and probes use: rooms, archives, forms and the server's version.
 
-Unless stated otherwise, a request raises StanzaError if the server refuses, and SessionEnded if the session ends.
+Unless stated otherwise, a request raises StanzaError if the server refuses, and SessionEnded if the session
+ends.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -31,7 +32,9 @@ FORWARD = "urn:xmpp:forward:0"
 NOT_THERE = ("not-acceptable", "item-not-found", "gone")
 """The error conditions with which a room answers a user who is not, or no longer, in it."""
 NO_MODULE = ("service-unavailable", "feature-not-implemented")
-"""The error conditions with which a server answers a request for which it has no module, such as a search without an archive."""
+"""The error conditions with which a server answers a request for which it has no module, such as a search
+without an archive.
+"""
 REMOTE_FAILURES = ("remote-server-not-found", "remote-server-timeout")
 """The error conditions with which a server reports that it cannot reach another one."""
 CREATED = "201"
@@ -74,7 +77,8 @@ async def has_feature(stream: XmlStream, address: str, name: str) -> bool:
 async def is_archiving(stream: XmlStream, archive: str, is_room: bool) -> bool:
     """Return whether the server archives the messages of a room, or of the session's own account, at present.
 
-    An archive that is off is empty and raises no error when it is searched. A server that refuses this question is taken to archive.
+    An archive that is off is empty and raises no error when it is searched. A server that refuses this
+    question is taken to archive.
     """
     try:
         if is_room:
@@ -95,7 +99,8 @@ def room_of(channel: str, domain: str) -> str:
 def is_on_other_server(rooms: str, domain: str) -> bool:
     """Return True if the domain `rooms` seems to belong to another server than the accounts' `domain`.
 
-    The rooms of `chat.example.org` count as its own if they are below that name, or beside it as `conference.example.org` is.
+    The rooms of `chat.example.org` count as its own if they are below that name, or beside it as
+    `conference.example.org` is.
     """
     rooms, domain = rooms.lower(), domain.lower()
     parent = domain.partition(".")[2]
@@ -104,7 +109,10 @@ def is_on_other_server(rooms: str, domain: str) -> bool:
 
 
 def nick_of(canary: Canary, stream: XmlStream) -> str:
-    """Return the name of a session in rooms. Each has its own, so a new session need not wait until the old one has left."""
+    """Return the name of a session in rooms.
+
+    Each has its own, so a new session need not wait until the old one has left.
+    """
     return f"{canary.name}.{stream.jid[-8:]}"
 
 
@@ -131,7 +139,10 @@ async def join_rooms(stream: XmlStream, rooms: Iterable[str], nick: str) -> list
 
 
 async def configure_rooms(stream: XmlStream, rooms: Iterable[str], settings: Mapping[str, str]) -> None:
-    """Give rooms their settings, as their owner. The names of `settings` lack the prefix `muc#roomconfig_`."""
+    """Give rooms their settings, as their owner.
+
+    The names of `settings` lack the prefix `muc#roomconfig_`.
+    """
     fields = {f"muc#roomconfig_{name}": value for name, value in settings.items()}
     form = data_form({"FORM_TYPE": f"{ROOM}#roomconfig", **fields})
     await stream.ask_all(

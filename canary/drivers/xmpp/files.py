@@ -44,7 +44,10 @@ class Files:
         await self._calls.aclose()
 
     async def upload(self, stream: XmlStream, user: Canary, name: str, data: bytes) -> str:
-        """Upload a file and return its URL. Raises StanzaError if the server gives no slot, and the errors of `Driver.send`."""
+        """Upload a file and return its URL.
+
+        Raises StanzaError if the server gives no slot, and the errors of `Driver.send`.
+        """
         service = self._service or await self._find_service(stream)
         self._service = ""  # if it gives no slot, the next upload looks for the service again
         wish = {"xmlns": UPLOAD, "filename": f"{name}.bin", "size": str(len(data)), "content-type": TYPE}

@@ -126,14 +126,18 @@ class XmppProbeSession:
         await self.stream.say(element("presence", {"xmlns": CLIENT, "to": here, "type": "unavailable"}))
 
     async def send(self, name: str, kind: str, receivers: Sequence[str], *inside: str) -> None:
-        """Send a message to each receiver, and wait until the server has it. Raises StanzaError if every copy came back."""
+        """Send a message to each receiver, and wait until the server has it.
+
+        Raises StanzaError if every copy came back.
+        """
         header = {"xmlns": CLIENT, "type": kind, "id": name}
         self._receivers.update(receivers)
         refusals = self._refusals[name] = []
         try:
             await self.stream.deliver([element("message", {**header, "to": to}, *inside) for to in receivers])
             for room in self.rooms.intersection(receivers):
-                # A room may refuse a message after the server has acknowledged it, but before it answers a later request.
+                # A room may refuse a message after the server has acknowledged it, but before it answers a
+                # later request.
                 with suppress(StanzaError):
                     await self.stream.ask("get", room, element("ping", {"xmlns": "urn:xmpp:ping"}))
         finally:
@@ -144,7 +148,10 @@ class XmppProbeSession:
             raise refusals[0]
 
     async def newest(self, name: str, archive: str) -> frozenset[str]:
-        """Return the ids of the probes' messages in the newest page of an archive. No other search under way has this `name`."""
+        """Return the ids of the probes' messages in the newest page of an archive.
+
+        No other search under way has this `name`.
+        """
         page = element("set", {"xmlns": PAGES}, element("max", {}, str(NEWEST)), element("before", {}))
         probe_ids = self._pages[name] = set()
         try:

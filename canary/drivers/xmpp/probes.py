@@ -1,7 +1,8 @@
 """Probes the functions that an XMPP server implements itself.
 
-With `rooms` a channel is a room for members only. Without, a message to a channel goes to the account of each member. A message for a user
-who may be offline always goes to its account, because a server keeps no message of a room for later and sends no push notification for one.
+With `rooms` a channel is a room for members only. Without, a message to a channel goes to the account of each
+member. A message for a user who may be offline always goes to its account, because a server keeps no message
+of a room for later and sends no push notification for one.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -48,7 +49,10 @@ APPROVALS_MAX = 5
 """ejabberd as installed lets a session approve this many subscriptions in a minute."""
 
 CONTACTS = "the module `mod_roster` of ejabberd or `roster` of Prosody"
-ARCHIVES = "the module `mod_mam` of ejabberd with `default: always`, or `mam` and `muc_mam` of Prosody (they archive the messages of all users)"
+ARCHIVES = (
+    "the module `mod_mam` of ejabberd with `default: always`, "
+    "or `mam` and `muc_mam` of Prosody (they archive the messages of all users)"
+)
 ROOMS = (
     "the module `mod_muc` of ejabberd or a component `muc` of Prosody, "
     "in which the test clients may create rooms"
@@ -87,7 +91,10 @@ GAPS = {
     "webhook": "XMPP has none",
 }
 NOT_OFFERED = (*NO_MODULE, "forbidden", "not-allowed", "remote-server-not-found")
-"""The error conditions of a function that is off. A service without its module is taken for another server, which cannot be reached."""
+"""The error conditions of a function that is off.
+
+A service without its module is taken for another server, which cannot be reached.
+"""
 
 
 class XmppProbes:
@@ -192,9 +199,13 @@ class XmppProbes:
         return None
 
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
-        """Do nothing. A client can delete neither messages nor files, and the server deletes a room of `CreateChannel` when it is empty."""
+        """Do nothing.
 
-    # --- sessions and rooms ---------------------------------------------------------------------------------------
+        A client can delete neither messages nor files, and the server deletes a room of `CreateChannel` when
+        it is empty.
+        """
+
+    # --- sessions and rooms ---------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def _opened(self, user: Canary, url: str) -> AsyncIterator[XmppProbeSession]:
@@ -267,7 +278,7 @@ class XmppProbes:
         answer = await session.stream.ask("get", self._address_of(user), element("query", {"xmlns": ROSTER}))
         return {item.get("jid", ""): item for item in answer.iter(f"{{{ROSTER}}}item")}
 
-    # --- one request for each action ------------------------------------------------------------------------------
+    # --- one request for each action ------------------------------------------------------------------------
 
     async def _try_login(self, user: Canary, _: probes.LogIn) -> None:
         with sending():
@@ -275,7 +286,8 @@ class XmppProbes:
                 await (await self._accounts.log_in(connection, user.url, user.name)).close()
 
     async def _list_channels(self, user: Canary, action: probes.ListChannels) -> dict[str, Any]:
-        # The server keeps no list of a user's rooms. Its list of contacts is what a client reads at its start.
+        # The server keeps no list of a user's rooms. Its list of contacts is what a client reads at its
+        # start.
         entry = room_of(action.channel, self._room_domain or self._domain)
         async with self._acting(user) as session:
             if (user.name, action.channel) not in self._listed:
@@ -304,7 +316,8 @@ class XmppProbes:
                 await self._enter(session, [action.channel])
                 await session.send(action.id, "groupchat", [self._room(action.channel)], *_content(action))
             else:
-                # As in a room, a member without a session gets nothing. The server would keep the message for it.
+                # As in a room, a member without a session gets nothing. The server would keep the message for
+                # it.
                 members = filter(self._probe_sessions.of, self._channel_members[action.channel])
                 accounts = sorted({self._address_of(member) for member in (user, *members)})
                 await session.send(action.id, "chat", accounts, *_content(action))
@@ -317,7 +330,8 @@ class XmppProbes:
                 await session.send(action.id, "chat", [self._address_of(action.to)], *_content(action))
             except StanzaError as error:
                 is_returned = error.condition in NO_MODULE and self._probe_sessions.of(action.to) is None
-                # A server whose store fails returns the message with the same condition, but still offers the feature.
+                # A server whose store fails returns the message with the same condition, but still offers the
+                # feature.
                 if is_returned and not await has_feature(session.stream, self._domain, KEEPS_OFFLINE):
                     problem = f"the server returns a message to an offline user: {error}"
                     raise FunctionOff(problem, f"enable {OFFLINE}") from error
@@ -336,7 +350,8 @@ class XmppProbes:
         room = self._room(action.channel)
         async with self._acting(user) as session:
             await session.join([room])
-            # The server deletes a room that is not persistent when it is empty, so also after the agent was killed.
+            # The server deletes a room that is not persistent when it is empty, so also after the agent was
+            # killed.
             await configure_rooms(session.stream, [room], {"membersonly": "1", "persistentroom": "0"})
             guests = [member for member in action.members if member.name != user.name]
             await self._invite(session, action, guests)
@@ -385,7 +400,8 @@ class XmppProbes:
 
     async def _stop_pushes(self, session: XmppProbeSession, user: Canary) -> None:
         if jid := self._pushed_to.pop(user.name, ""):
-            # ejabberd refuses if it has dropped the registration itself, which it does after an error of the service.
+            # ejabberd refuses if it has dropped the registration itself, which it does after an error of the
+            # service.
             with suppress(StanzaError):
                 await session.stream.ask(
                     "set", self._address_of(user), element("disable", {"xmlns": PUSH, "jid": jid})

@@ -1,7 +1,8 @@
 """Measures how fast an XMPP server reads from one client, because most servers limit that.
 
-Prosody's module `limits` and ejabberd's `c2s_shaper` pause reading from a client that sends more than a few kilobytes a second.
-Its messages then wait in the server's socket, arrive late, and look like a fault of the chat.
+Prosody's module `limits` and ejabberd's `c2s_shaper` pause reading from a client that sends more than a few
+kilobytes a second. Its messages then wait in the server's socket, arrive late, and look like a fault of the
+chat.
 """
 
 from collections.abc import Sequence
@@ -15,7 +16,9 @@ from canary.drivers.xmpp.xmlstream import CLIENT, XmlStream, element
 STANZA_BYTES = 4096
 """The size of one padding stanza. Prosody pauses after each read in proportion to its size."""
 STANZAS = 10
-"""Together 40 KiB. ejabberd's default lets the first 20 kB pass at full speed, and 3 kB more for each second that this takes."""
+"""Together 40 KiB. ejabberd's default lets the first 20 kB pass at full speed, and 3 kB more for each second
+that this takes.
+"""
 STEADY = 2
 """The rate is taken from this many last stanzas."""
 PAUSE_S = 0.01
@@ -39,11 +42,12 @@ class ByteRateLimit:
 
 
 async def measure_limit(busy: XmlStream, quiet: XmlStream, domain: str) -> ByteRateLimit | None:
-    """Measure how many bytes per second the server of `domain` reads from one client. Return None if it has no limit.
+    """Measure how many bytes per second the server of `domain` reads from one client.
 
-    `busy` sends 40 KiB, and the time until the server has read them is measured. Meanwhile `quiet` sends a small request.
-    If that is slow too, the whole server is slow, and the result is None. A limit above 400 kB/s does not matter and gives
-    None too. Raises SessionEnded if a session ends.
+    Return None if it has no limit. `busy` sends 40 KiB, and the time until the server has read them is
+    measured. Meanwhile `quiet` sends a small request. If that is slow too, the whole server is slow, and the
+    result is None. A limit above 400 kB/s does not matter and gives None too. Raises SessionEnded if a
+    session ends.
     """
     padding = element("padding", {"xmlns": "urn:x-canary:padding"}, "." * STANZA_BYTES)
     # Servers ignore a result that they did not ask for.

@@ -1,8 +1,9 @@
 """An XMPP stream over TCP (RFC 6120), encrypted with STARTTLS or from the start (XEP-0368).
 
-`TcpConnection` is used like a websocket on which XMPP is spoken (RFC 7395), so `canary.drivers.xmpp.xmlstream` works with either. The
-two differ in how a stream begins and ends: on TCP each direction is one XML document, whose root element is open for as
-long as the stream. `TcpConnection` translates that. It contains no login and no heartbeats.
+`TcpConnection` is used like a websocket on which XMPP is spoken (RFC 7395), so
+`canary.drivers.xmpp.xmlstream` works with either. The two differ in how a stream begins and ends: on TCP each
+direction is one XML document, whose root element is open for as long as the stream. `TcpConnection`
+translates that. It contains no login and no heartbeats.
 """
 
 import ssl
@@ -52,16 +53,23 @@ session with prosody or ejabberd has fewer than 200, but users can send any."""
 NAME_CHARS_MAX = 2**20
 """The same for the length of all these names together."""
 WRITE_S = 1.0
-"""A stanza is written when the socket has room, so writing it takes no time. Longer than this means that the connection is
-broken."""
+"""A stanza is written when the socket has room, so writing it takes no time. Longer than this means that the
+connection is broken.
+"""
 
 
 @runtime_checkable
 class TlsStarter(Protocol):
-    """A byte stream that does TLS itself, so that it can read the plain text. The streams of `canary driver-check` do."""
+    """A byte stream that does TLS itself, so that it can read the plain text.
+
+    The streams of `canary driver-check` do.
+    """
 
     async def start_tls(self, tls: ssl.SSLContext, name: str) -> None:
-        """Encrypt the rest of the connection. The server's certificate must be valid for the domain `name`."""
+        """Encrypt the rest of the connection.
+
+        The server's certificate must be valid for the domain `name`.
+        """
         ...
 
 
@@ -71,9 +79,11 @@ async def open_tcp(network: Network, url: str, domain: str) -> AsyncIterator["Tc
 
     Args:
         network: opens the connection, and has the TLS settings.
-        url: address of the server. It starts with `xmpp://` (STARTTLS, if the server offers it) or `xmpps://` (TLS from
+        url: address of the server. It starts with `xmpp://` (STARTTLS, if the server offers it) or `xmpps://`
+        (TLS from
             the start).
-        domain: domain of the accounts. The server's certificate must be valid for this name; it need not be valid for
+        domain: domain of the accounts. The server's certificate must be valid for this name; it need not be
+        valid for
             the host in `url` (RFC 6120, 13.7).
 
     Raises AttachError if there is no connection, and OwnFault if this machine is the cause.
@@ -123,8 +133,8 @@ class _OfferingXmpp(ssl.SSLContext):
 class TcpConnection:
     """A TCP connection over which XMPP elements are sent and received. Implements `XmlConnection`.
 
-    Until the login is complete, `receive` reads the stream on demand, because TLS may start in the middle of it. After
-    `listen`, tasks in `nursery` read and write it.
+    Until the login is complete, `receive` reads the stream on demand, because TLS may start in the middle of
+    it. After `listen`, tasks in `nursery` read and write it.
     """
 
     def __init__(
@@ -166,8 +176,8 @@ class TcpConnection:
     async def start_tls(self) -> None:
         """Encrypt the connection with TLS.
 
-        Data that arrived before the encryption and is still unread is discarded, because an attacker could have
-        inserted it. Raises OSError or trio.BrokenResourceError if the connection cannot be encrypted.
+        Data that arrived before the encryption and is still unread is discarded, because an attacker could
+        have inserted it. Raises OSError or trio.BrokenResourceError if the connection cannot be encrypted.
         """
         tls = self._network.tls()
         if self._url.startswith("xmpps:"):
@@ -188,7 +198,8 @@ class TcpConnection:
         """Open an XMPP stream on this connection, and encrypt the connection with TLS if the server offers that.
 
         Raises AttachError if the server offers TLS and then refuses it, or does not speak XMPP. Raises
-        ConnectionClosedError, OSError or trio.BrokenResourceError if the connection breaks or cannot be encrypted.
+        ConnectionClosedError, OSError or trio.BrokenResourceError if the connection breaks or cannot be
+        encrypted.
         """
         await self.send(element("open", {"xmlns": FRAMING}))
         opened, features = await self._receive_xml(), await self._receive_xml()
@@ -213,8 +224,8 @@ class TcpConnection:
 
         Raises ConnectionClosedError if the connection has ended.
 
-        The start and the end of the stream are returned as the elements `open` and `close` of RFC 7395. If the data is not
-        valid XML, the result is empty bytes instead of an element.
+        The start and the end of the stream are returned as the elements `open` and `close` of RFC 7395. If
+        the data is not valid XML, the result is empty bytes instead of an element.
         """
         while not self._arrived:
             if self._is_over:
@@ -257,7 +268,10 @@ class TcpConnection:
         pass_on()
 
     def post(self, message: str | bytes) -> None:
-        """Send one XML element without waiting. It is discarded if the connection has ended. Call `listen` first."""
+        """Send one XML element without waiting.
+
+        It is discarded if the connection has ended. Call `listen` first.
+        """
         assert self._link is not None
         if self.is_open:
             self._link.write(message.encode() if isinstance(message, str) else message)
@@ -267,7 +281,10 @@ class TcpConnection:
         self.post(ASK)
 
     async def ended(self) -> ConnectionClosedError:
-        """Return the error that stands for the end of the connection. If a bug has ended it, that is raised."""
+        """Return the error that stands for the end of the connection.
+
+        If a bug has ended it, that is raised.
+        """
         if self._link is not None:
             raise_if_bug(self._link)
         return ConnectionClosedError(None, None)
@@ -275,15 +292,18 @@ class TcpConnection:
     async def send(self, message: str) -> None:
         """Send one XML element. Raises ConnectionClosedError if the connection has ended.
 
-        Start and end a stream as over websockets, with the elements `open` and `close` (RFC 7395). They are converted to
-        their equivalents for TCP.
+        Start and end a stream as over websockets, with the elements `open` and `close` (RFC 7395). They are
+        converted to their equivalents for TCP.
         """
         if message.startswith(f'<open xmlns="{FRAMING}"'):
             if self._is_announced:
                 self._is_announced = False
                 return
             self._document = _Document()
-            message = f'<?xml version="1.0"?><stream:stream xmlns="{CLIENT}" xmlns:stream="{STREAMS}" to={quoteattr(self._domain)} version="1.0">'
+            message = (
+                f'<?xml version="1.0"?><stream:stream xmlns="{CLIENT}" xmlns:stream="{STREAMS}" '
+                f'to={quoteattr(self._domain)} version="1.0">'
+            )
         elif message.startswith(f'<close xmlns="{FRAMING}"'):
             self._is_left, message = True, "</stream:stream>"
         if self._link is None:
@@ -315,9 +335,12 @@ class TcpConnection:
         await self.send(ASK)
 
     async def aclose(self) -> None:
-        """Close the connection. If this side has ended the stream, first wait up to 1 s for the server to do the same."""
-        # A socket that is closed with unread data resets the connection, and the server might not read the end of the
-        # stream.
+        """Close the connection.
+
+        If this side has ended the stream, first wait up to 1 s for the server to do the same.
+        """
+        # A socket that is closed with unread data resets the connection, and the server might not read the
+        # end of the stream.
         try:
             if self._is_left:
                 with trio.move_on_after(CLOSE_WITHIN_S, shield=True):

@@ -1,10 +1,10 @@
 """An XMPP stream: login, requests with their answers, and acknowledgements.
 
-Implements the core of XMPP (RFC 6120), registration (XEP-0077) and stream management (XEP-0198). It does not know
-the format of heartbeats. The stream goes over a websocket (RFC 7395), whose messages are one XML element each, or over a
-`canary.drivers.xmpp.tcp.TcpConnection`, which looks the same. Data that is not well-formed XML, or declares
-entities, ends the stream. An element of an unexpected kind is ignored, and a stanza beyond a limit or with
-names that the parser refuses is skipped.
+Implements the core of XMPP (RFC 6120), registration (XEP-0077) and stream management (XEP-0198). It does not
+know the format of heartbeats. The stream goes over a websocket (RFC 7395), whose messages are one XML element
+each, or over a `canary.drivers.xmpp.tcp.TcpConnection`, which looks the same. Data that is not well-formed
+XML, or declares entities, ends the stream. An element of an unexpected kind is ignored, and a stanza beyond a
+limit or with names that the parser refuses is skipped.
 """
 
 import re
@@ -62,22 +62,26 @@ Salt.MIN_LENGTH = 1
 RESUME_S = 15
 """How many seconds the server shall keep a session whose connection broke.
 
-The canary is back within 2 s or not at all. Messages to a session that is not resumed are held back for this time.
+The canary is back within 2 s or not at all. Messages to a session that is not resumed are held back for this
+time.
 """
 
 STANZA_BYTES_MAX = 2**20
 """A larger stanza is skipped. Prosody and ejabberd accept at most 256 KiB from a client, but they may escape
 more of its characters, and an archive wraps such a message in another one."""
 NAMESPACE_BYTES_MAX = 1500
-"""The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one costs quadratic time.
-A usual stanza is shorter than this, and need not be searched."""
+"""The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one
+costs quadratic time. A usual stanza is shorter than this, and need not be searched.
+"""
 _LONG_NAMESPACE = re.compile(
     rb"""xmlns(?<=\sxmlns)(?::[^\s=]*+)?\s*+=\s*+(?:"[^"<]{%d}|'[^'<]{%d})"""
     % (NAMESPACE_BYTES_MAX + 1, NAMESPACE_BYTES_MAX + 1)
 )
 
 JUNK = (SyntaxError, LookupError, ValueError)
-"""The exceptions that parsing raises: for text that is not XML, for an unknown encoding, for forbidden declarations, and beyond a limit."""
+"""The exceptions that parsing raises: for text that is not XML, for an unknown encoding, for forbidden
+declarations, and beyond a limit.
+"""
 
 UNAVAILABLE = (
     '<error type="cancel"><service-unavailable xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>'
@@ -89,23 +93,33 @@ NO_REASON = "no reason given"
 Hear = Callable[[Element, Arrival], Awaitable[None]]
 """Handles one incoming message or presence, given with its arrival time."""
 OnStanza = Callable[[Element, Arrival], Receipt | None]
-"""Handles one incoming message or presence without waiting, and returns its receipt if it has a heartbeat. It may raise
-SessionEnded."""
+"""Handles one incoming message or presence without waiting, and returns its receipt if it has a heartbeat. It
+may raise SessionEnded.
+"""
 T = TypeVar("T")
 
 
 class XmlTooLarge(ValueError):
-    """Raised for XML beyond a limit. Its text names what was received, such as `a stanza of more than 1 MiB`."""
+    """Raised for XML beyond a limit.
+
+    Its text names what was received, such as `a stanza of more than 1 MiB`.
+    """
 
 
 class NoAccount(CodedError):
-    """Raised when the server rejects a login: the account does not exist or has another password. It does not say which."""
+    """Raised when the server rejects a login: the account does not exist or has another password.
+
+    It does not say which.
+    """
 
     error_code = LOGIN
 
 
 class LoginFailure(AttachError):
-    """Raised when the server ends a login with a SASL failure or a stream error. `condition` is its name, such as `policy-violation`."""
+    """Raised when the server ends a login with a SASL failure or a stream error.
+
+    `condition` is its name, such as `policy-violation`.
+    """
 
     def __init__(self, reason: str, condition: str) -> None:
         super().__init__(reason, code=REFUSED_BY_CHAT)
@@ -113,7 +127,10 @@ class LoginFailure(AttachError):
 
 
 class StanzaError(CodedError):
-    """Raised if the answer to an XMPP request is an error. Its text starts with the error's name, such as `conflict`."""
+    """Raised if the answer to an XMPP request is an error.
+
+    Its text starts with the error's name, such as `conflict`.
+    """
 
     @property
     def condition(self) -> str:
@@ -138,8 +155,8 @@ class LostStream:
 def element(name: str, attributes: Mapping[str, str], *inside: str) -> str:
     """Return an XML element with its end tag as text, such as `<a b="c">text</a>`.
 
-    Attribute values are escaped. The arguments after `attributes` are the content of the element, which must be XML
-    already.
+    Attribute values are escaped. The arguments after `attributes` are the content of the element, which must
+    be XML already.
     """
     words = "".join(f" {key}={quoteattr(value)}" for key, value in attributes.items())
     return f"<{name}{words}>{''.join(inside)}</{name}>"
@@ -151,7 +168,10 @@ def new_id() -> str:
 
 
 def condition(parent: Element) -> str:
-    """Return the name of the condition in the error element `parent`, such as `conflict`. It is the first child."""
+    """Return the name of the condition in the error element `parent`, such as `conflict`.
+
+    It is the first child.
+    """
     return next((child.tag.rpartition("}")[2] for child in parent), NO_REASON)
 
 
@@ -162,23 +182,29 @@ def explained(parent: Element) -> str:
 
 
 CLOSE = element("close", {"xmlns": FRAMING})
-"""Ends a stream. Without it some servers leave the websocket open until the client's time limit for closing is over."""
+"""Ends a stream.
+
+Without it some servers leave the websocket open until the client's time limit for closing is over.
+"""
 ASK = element("r", {"xmlns": MANAGEMENT})
 """Asks the server for an acknowledgement."""
 
 
 class XmlConnection(Datable[bytes | Element], LiveConnection, Protocol):
-    """A connection over which XMPP exchanges XML elements, a websocket or TCP. The login reads it with `receive`."""
+    """A connection over which XMPP exchanges XML elements, a websocket or TCP.
+
+    The login reads it with `receive`.
+    """
 
 
 class XmppLogin:
     """The steps of a login to an XMPP server: call `open`, `authenticate`, `open` again, then `bind` or `resume`.
 
-    `bind` starts a new session, and `resume` continues one whose connection broke. Each step raises AttachError if it
-    fails, and has no timeout of its own.
+    `bind` starts a new session, and `resume` continues one whose connection broke. Each step raises
+    AttachError if it fails, and has no timeout of its own.
 
-    The password is sent only if `is_secret`: if no other machine can read the connection. By default that follows from
-    `url`.
+    The password is sent only if `is_secret`: if no other machine can read the connection. By default that
+    follows from `url`.
     """
 
     def __init__(
@@ -191,7 +217,10 @@ class XmppLogin:
         self._id = ""
 
     async def open(self) -> Element:
-        """Open a stream and return the server's features. Call it again after `authenticate`, as XMPP then starts a new stream."""
+        """Open a stream and return the server's features.
+
+        Call it again after `authenticate`, as XMPP then starts a new stream.
+        """
         header = {"xmlns": FRAMING, "to": self._domain, "version": "1.0"}
         opened = await self._ask(element("open", header))
         if opened.tag != f"{{{FRAMING}}}open":
@@ -202,8 +231,8 @@ class XmppLogin:
     async def register(self, name: str, password: str) -> None:
         """Create an XMPP account with this name and password.
 
-        Raises StanzaError if the server refuses, and WrongProtocol if others could read the password because the
-        connection has no TLS.
+        Raises StanzaError if the server refuses, and WrongProtocol if others could read the password because
+        the connection has no TLS.
         """
         self._require_tls("register the test client")
         account = element("username", {}, escape(name)) + element("password", {}, escape(password))
@@ -215,9 +244,9 @@ class XmppLogin:
     async def authenticate(self, features: Element, name: str, password: str) -> None:
         """Log in with the method SCRAM, or with PLAIN if the server offers no SCRAM.
 
-        `features` is the result of `open`. SCRAM also proves that the server has the password. PLAIN sends the
-        password, so it is used with TLS only. Raises NoAccount if the account does not exist or has another password,
-        and AttachError if the login fails for another reason.
+        `features` is the result of `open`. SCRAM also proves that the server has the password. PLAIN sends
+        the password, so it is used with TLS only. Raises NoAccount if the account does not exist or has
+        another password, and AttachError if the login fails for another reason.
         """
         offered = [mechanism.text or "" for mechanism in features.iter(f"{{{SASL}}}mechanism")]
         if scram := [mechanism for mechanism in SCRAM if mechanism in offered]:
@@ -270,7 +299,8 @@ class XmppLogin:
     async def bind(self, resumable: bool = True) -> "XmlStream":
         """Start a new XMPP session of this account, and return it as an `XmlStream`.
 
-        If it is `resumable` and the connection breaks, the server keeps the session for some seconds, so that it can be resumed.
+        If it is `resumable` and the connection breaks, the server keeps the session for some seconds, so that
+        it can be resumed.
         """
         bind = element("bind", {"xmlns": BIND})
         answer = await self._ask(element("iq", {"xmlns": CLIENT, "type": "set", "id": "bind"}, bind))
@@ -295,7 +325,8 @@ class XmppLogin:
         answer = await self._ask(element("resume", asked))
         if answer.tag != f"{{{MANAGEMENT}}}resumed":
             return None
-        # Stanzas that the server does not have are not sent again: their sends have already ended as SendUnanswered.
+        # Stanzas that the server does not have are not sent again: their sends have already ended as
+        # SendUnanswered.
         acked = _acknowledged_count(answer)
         return XmlStream(self._websocket, self._id, LostStream(lost.previous, lost.jid, lost.taken, acked))
 
@@ -342,12 +373,16 @@ class XmlStream(LiveSession):
         self.jid = state.jid
         self._on_stanza: OnStanza
         self.accepts: Callable[[Element, Arrival], bool] = lambda *_: False
-        """Gets each `iq` request to this session, and returns whether to answer with success or with an error."""
+        """Gets each `iq` request to this session, and returns whether to answer with success or with an
+        error.
+        """
         self._previous = state.previous
         self._taken = state.taken
         self._sent = self._acked = state.acked
         self._unacked: deque[tuple[int, list[float]]] = deque()
-        """For each `deliver` that waits: the number of stanzas that must be acknowledged, and a list for the time of that."""
+        """For each `deliver` that waits: the number of stanzas that must be acknowledged, and a list for the
+        time of that.
+        """
         self._answers: dict[str, Element | None] = {}
         """By the name of each request for which a task waits. None until the answer arrives."""
         self._checks = 0
@@ -366,7 +401,10 @@ class XmlStream(LiveSession):
 
     @property
     def lost(self) -> LostStream | None:
-        """The data with which a new connection can resume this stream. None if it is open, or if the server keeps none."""
+        """The data with which a new connection can resume this stream.
+
+        None if it is open, or if the server keeps none.
+        """
         if self.is_open or not self._previous:
             return None
         return LostStream(self._previous, self.jid, self._taken, self._acked)
@@ -385,7 +423,10 @@ class XmlStream(LiveSession):
         self.accepts = lambda *_: False
 
     async def read(self, hear: Hear) -> None:
-        """Do what `listen` does with an async function, and return when the stream has ended. `ending` has the reason."""
+        """Do what `listen` does with an async function, and return when the stream has ended.
+
+        `ending` has the reason.
+        """
         stanzas: list[tuple[Element, Arrival]] = []
 
         def keep(stanza: Element, arrival: Arrival) -> None:
@@ -402,8 +443,8 @@ class XmlStream(LiveSession):
     async def ask(self, kind: str, to: str, question: str) -> Element:
         """Send an XMPP `iq` request of type `kind` (`get` or `set`) to the address `to`, and return its answer.
 
-        `question` is the XML inside the request. Raises StanzaError if the answer is an error, and SessionEnded if the
-        session ends first.
+        `question` is the XML inside the request. Raises StanzaError if the answer is an error, and
+        SessionEnded if the session ends first.
         """
         [answer] = await self.ask_all(kind, [(to, question)])
         return answer
@@ -420,7 +461,8 @@ class XmlStream(LiveSession):
         """Send an XMPP request, and return the answer. For an `iq` request, `ask` is simpler.
 
         Args:
-            name: recognises the answer. For an `iq` request it is the `id` of the request; for a presence it is the
+            name: recognises the answer. For an `iq` request it is the `id` of the request; for a presence it
+            is the
                 XMPP address from which the answer comes.
             stanza: the request as XML text.
 
@@ -449,7 +491,8 @@ class XmlStream(LiveSession):
     async def deliver(self, stanzas: Sequence[str]) -> float:
         """Send XMPP stanzas, and wait until the server has acknowledged all of them.
 
-        Returns the time of the acknowledgement in monotonic seconds. Raises SessionEnded if the session ends first.
+        Returns the time of the acknowledgement in monotonic seconds. Raises SessionEnded if the session ends
+        first.
         """
         for stanza in stanzas:
             await self.say(stanza)
@@ -573,7 +616,10 @@ def _parsed(data: bytes | Element) -> Element:
 
 
 def require_short_namespaces(data: bytes) -> None:
-    """Raise ValueError if XML declares a namespace beyond the limit. Call it before the parser, which expands a whole tag at once."""
+    """Raise ValueError if XML declares a namespace beyond the limit.
+
+    Call it before the parser, which expands a whole tag at once.
+    """
     if b"\0" in data:  # the parser would read UTF-16, which XMPP forbids and the pattern does not match
         raise ValueError("not UTF-8")
     if len(data) > NAMESPACE_BYTES_MAX and _LONG_NAMESPACE.search(data):

@@ -78,7 +78,8 @@ class _Hold:
     def failure(self) -> LastingLimit:
         lasted_s = self.last_at - self.first_at
         return LastingLimit(
-            f"{self.refusal}; refused for {lasted_s:.0f} s, although canary keeps to the rate limits and the call has worked before"
+            f"{self.refusal}; refused for {lasted_s:.0f} s, "
+            "although canary keeps to the rate limits and the call has worked before"
         )
 
 

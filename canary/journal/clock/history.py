@@ -1,14 +1,15 @@
 """Remembers where the wall clock of a journal has jumped, so that a wrong clock neither deletes nor hides records.
 
-A run dates its records by the wall clock at its start. A journal cannot know whether a date two years after its last record comes from a
-wrong clock or from two years without a run. So it makes no such decision. It divides its records into *spans*, within which the dates
-follow each other, and takes the age of a record from the lengths of the spans, without the jumps between them:
+A run dates its records by the wall clock at its start. A journal cannot know whether a date two years after
+its last record comes from a wrong clock or from two years without a run. So it makes no such decision. It
+divides its records into *spans*, within which the dates follow each other, and takes the age of a record from
+the lengths of the spans, without the jumps between them:
 
     right clock      clock two years ahead      right clock
     |---20 days---|  |---3 days---|             |--1 day--|      the first record is 24 days old
 
-Records with a wrong date thus grow old like all others, and a journal that was unused is pruned as it is used again.
-This module opens no file and reads no clock.
+Records with a wrong date thus grow old like all others, and a journal that was unused is pruned as it is used
+again. This module opens no file and reads no clock.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -25,10 +26,15 @@ SET_BACK_S = 60.0
 """A run that begins more than this before the last record is a jump."""
 
 JUMP_SHARE_MAX = 1 / 30
-"""A jump that counts for the age is worth at most this share of the time for which a record is kept, and at most PAUSE_MAX_S."""
+"""A jump that counts for the age is worth at most this share of the time for which a record is kept, and at
+most PAUSE_MAX_S.
+"""
 
 MARGIN_S = 3600.0
-"""The records of a span may have dates this far outside it. For example, a heartbeat is due before its result is written."""
+"""The records of a span may have dates this far outside it.
+
+For example, a heartbeat is due before its result is written.
+"""
 
 SPANS_MAX = 1_000
 
@@ -53,7 +59,9 @@ class AgeLimit(Struct, frozen=True):
     before_wall: float
     """A row between the two positions is too old if it has an earlier date."""
     latest_wall: float
-    """A row between the two positions that has a later date was dated by another clock, such as that of another agent."""
+    """A row between the two positions that has a later date was dated by another clock, such as that of
+    another agent.
+    """
 
 
 class ClockHistory(Struct):
@@ -78,7 +86,10 @@ class ClockHistory(Struct):
         self.spans[-1].end_wall = max(self.now_wall, wall)
 
     def begin_run(self, wall: float, positions: Mapping[str, int]) -> float:
-        """Note that a run begins at this Unix time, after these positions. Return the seconds of the jump, or 0 if there is none."""
+        """Note that a run begins at this Unix time, after these positions.
+
+        Return the seconds of the jump, or 0 if there is none.
+        """
         jump_s = wall - self.now_wall
         if -SET_BACK_S <= jump_s <= PAUSE_MAX_S:
             self.extend(wall)
@@ -92,8 +103,9 @@ class ClockHistory(Struct):
     def correction_s(self, wall: float) -> float:
         """Return the seconds to add to a date if it comes from a wrong clock that has just been corrected, and else 0.
 
-        That is known only if the clock has returned: the present span continues the last but one, and the span between them does not
-        lie between them in time. The result moves the end of that span to the begin of the present one.
+        That is known only if the clock has returned: the present span continues the last but one, and the
+        span between them does not lie between them in time. The result moves the end of that span to the
+        begin of the present one.
         """
         if len(self.spans) < 3:
             return 0.0
@@ -126,9 +138,10 @@ class ClockHistory(Struct):
         return AgeLimit(after, last, before_wall, max(before_wall, self.spans[index].end_wall) + PAUSE_MAX_S)
 
     def kept_times(self, keep_s: float) -> list[Stretch]:
-        """Return the dates of the records that are not older than `keep_s`. The stretches have no order and may overlap.
+        """Return the dates of the records that are not older than `keep_s`.
 
-        This is for records without a position, such as sums. A date counts as kept if any span that is young enough has it.
+        The stretches have no order and may overlap. This is for records without a position, such as sums. A
+        date counts as kept if any span that is young enough has it.
         """
         oldest_index, since_wall = self._reach_back(keep_s)
         kept = [(since_wall, self._dates(oldest_index)[1])]
@@ -154,7 +167,8 @@ class ClockHistory(Struct):
     def _counted_end(self, index: int) -> float:
         """Return the date up to which a span counts for the age.
 
-        A clock that is some hours ahead looks like a pause and lengthens the span. Its correction takes these hours back.
+        A clock that is some hours ahead looks like a pause and lengthens the span. Its correction takes these
+        hours back.
         """
         end_wall = self.spans[index].end_wall
         if index + 1 < len(self.spans):
@@ -166,8 +180,9 @@ class ClockHistory(Struct):
     def _is_pause(self, index: int) -> bool:
         """Return True if the jump before a span counts for the age.
 
-        It does if it and the next jump both go forward, as with an agent that runs once a week. Its records would otherwise
-        stay for ever. The jumps to a wrong clock and back go in opposite directions, however often they are repeated.
+        It does if it and the next jump both go forward, as with an agent that runs once a week. Its records
+        would otherwise stay for ever. The jumps to a wrong clock and back go in opposite directions, however
+        often they are repeated.
         """
         if index + 1 == len(self.spans):
             return False
@@ -187,7 +202,10 @@ class ClockHistory(Struct):
 
 
 def times_outside(stretches: Iterable[Stretch]) -> Iterator[Stretch]:
-    """Yield, in order, the times that none of the stretches contains. Each includes its begin and not its end."""
+    """Yield, in order, the times that none of the stretches contains.
+
+    Each includes its begin and not its end.
+    """
     covered_wall = -inf
     for first_wall, last_wall in sorted(stretches):
         if covered_wall < first_wall:

@@ -10,7 +10,10 @@ from canary.journal.reader import Follower, store_note
 from canary.journal.sums.stored import progress_of
 
 STORE_EVERY_S = 3600.0
-"""How often the end of the present span is stored. After a kill, the next run finds the exact end in the last rows."""
+"""How often the end of the present span is stored.
+
+After a kill, the next run finds the exact end in the last rows.
+"""
 
 
 class RunClock:
@@ -38,7 +41,8 @@ class RunClock:
     def update(self, database: sqlite3.Connection) -> None:
         """Add the time of this run to the history. Call it before new rows are inserted."""
         if not self._is_run_stored:
-            # Read again until a transaction succeeds: before that, the journal may have been an empty stand-in for its file.
+            # Read again until a transaction succeeds: before that, the journal may have been an empty
+            # stand-in for its file.
             self.history = self._history_with_run(database)
         if self.history is None or self.begin_wall is None:
             return
@@ -47,7 +51,10 @@ class RunClock:
             store_note(database, CLOCK_NOTE, self.history)
 
     def committed(self) -> str:
-        """Note that the transaction has succeeded. Return a line for the operator, once, if this run began with a jump."""
+        """Note that the transaction has succeeded.
+
+        Return a line for the operator, once, if this run began with a jump.
+        """
         if self.begin_wall is None:
             return ""
         if self._is_due():

@@ -3,5 +3,6 @@
     takeover.py   open incidents, unsettled heartbeats, the agent's own faults and maintenance
     notes.py      the notes that the journal itself needs
 
-What cannot be resumed is *set aside*: it stays stored, the operator gets one line about it, and the next start does not try it again.
+What cannot be resumed is *set aside*: it stays stored, the operator gets one line about it, and the next
+start does not try it again.
 """

@@ -15,7 +15,9 @@ from canary.supervision import isolated, keep_running
 PART = "learned latencies"
 
 FIRST_PAUSE_S, PAUSE_MAX_S = 5.0, 300.0
-"""The pause between two writes doubles from the first to the second, because the first arrivals teach the most."""
+"""The pause between two writes doubles from the first to the second, because the first arrivals teach the
+most.
+"""
 
 STORE_S = 1.0
 """A write is not awaited for longer. The next one replaces it."""
@@ -25,7 +27,10 @@ STORE_S = 1.0
 async def keeping_baseline(
     journal: Path, stored: Baseline, current: Callable[[], Baseline], say: Callable[[str], None]
 ) -> AsyncIterator[None]:
-    """Store `current()` from time to time, and when the block ends. `stored` is what the run before has stored."""
+    """Store `current()` from time to time, and when the block ends.
+
+    `stored` is what the run before has stored.
+    """
     with polling(journal) as poller:
         keeper = _Keeper(poller, stored, current, say)
         async with trio.open_nursery() as nursery:
@@ -60,8 +65,9 @@ class _Keeper:
             if shard.slow_s is not None and name not in self._known_as_slow:
                 self._known_as_slow.add(name)
                 self._say(
-                    f"shard {name} is slow: on its slowest route half of the messages take {shard.slow_s:.2g} s or more, "
-                    f"and [detection] tolerated_latency is {shard.tolerated_latency_s:g} s. Canary has not seen it faster, "
+                    f"shard {name} is slow: on its slowest route half of the messages take "
+                    f"{shard.slow_s:.2g} s or more, and [detection] tolerated_latency is "
+                    f"{shard.tolerated_latency_s:g} s. Canary has not seen it faster, "
                     "so it takes this as normal, and alerts only if it becomes slower still"
                 )
         with trio.move_on_after(STORE_S), suppress(JournalUnwritable):  # the agent's writer reports that

@@ -21,7 +21,9 @@ CHECKED_NOTE = "checked shards"
 """The shards whose refused logins the agent may try again. It deletes the note."""
 
 PAUSE_S = 1.0
-"""Shorter than the time from a first failure to its page, so that an agent which is killed after the page has stored the place."""
+"""Shorter than the time from a first failure to its page, so that an agent which is killed after the page has
+stored the place.
+"""
 
 
 def allow_logins(path: Path, shards: Sequence[str]) -> None:

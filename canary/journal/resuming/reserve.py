@@ -1,7 +1,7 @@
 """A small file beside the journal whose space is allocated in advance, for what the alerts need while the disk is full.
 
-An agent sends alerts from memory then. If it is reloaded or ends before the disk has room again, the next run must still end them.
-Overwriting allocated space needs no free space, except on a copy-on-write file system.
+An agent sends alerts from memory then. If it is reloaded or ends before the disk has room again, the next run
+must still end them. Overwriting allocated space needs no free space, except on a copy-on-write file system.
 """
 
 import os
@@ -20,7 +20,9 @@ class Slot(IntEnum):
     """The parts of the file. Each has one writer."""
 
     EVENTS = 0
-    """The last event of each incident and of each fault of the agent itself, as far as the journal lacks it."""
+    """The last event of each incident and of each fault of the agent itself, as far as the journal
+    lacks it.
+    """
     ALERT_MEMORY = 1
     """The notifier's note, while the journal has an older one."""
     ACKNOWLEDGEMENTS = 2

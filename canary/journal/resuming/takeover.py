@@ -1,7 +1,8 @@
 """Takes over what the run before has left open: incidents, heartbeats, the agent's own faults and maintenance; and what it has learned.
 
-The records may come from another version or another plan, so each step here may fail on them. A record on which the judge fails would
-end the agent seconds after each start. So a judge that is thrown away afterwards gets the records first.
+The records may come from another version or another plan, so each step here may fail on them. A record on
+which the judge fails would end the agent seconds after each start. So a judge that is thrown away afterwards
+gets the records first.
 """
 
 from collections.abc import Callable, Sequence
@@ -48,7 +49,9 @@ from canary.plan import Plan
 from canary.schedule import ScheduledRun
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
-"""A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""
+"""A restarted agent reports again the heartbeats that failed in this time before its start, and at most so
+many.
+"""
 
 NOT_RESUMED = "the agent could not continue it after a restart; if the failure lasts, a new incident opens"
 """Why an incident that is set aside is resolved."""
@@ -79,7 +82,10 @@ class Takeover:
     heartbeats: Sequence[Heartbeat] = ()
     """Those whose verdicts are still to come. Their due times are on the clock of this run."""
     failed: Sequence[HeartbeatId] = ()
-    """The heartbeats that failed shortly before. The run before may have ended before it could report them to other agents."""
+    """The heartbeats that failed shortly before.
+
+    The run before may have ended before it could report them to other agents.
+    """
     windows: Sequence[MaintenanceWindow] = ()
     worked_before: bool = False
     """True if an earlier run has connected to this chat, or has left an incident of it open."""
@@ -150,7 +156,10 @@ class _TakeoverReader:
         self._setup = Setup.of(plan)
 
     def attempt(self, subject: str, step: Callable[[], T], otherwise: T) -> T:
-        """Return the result of a step, or `otherwise` if it fails. A damaged file is replaced, and the step is repeated."""
+        """Return the result of a step, or `otherwise` if it fails.
+
+        A damaged file is replaced, and the step is repeated.
+        """
         try:
             return self._journal.read_sound(step, otherwise)
         except Exception as error:  # noqa: BLE001 - nothing in a journal may keep the agent from starting
@@ -202,7 +211,7 @@ class _TakeoverReader:
         )
         return None
 
-    # --- incidents ---------------------------------------------------------------------------------------------------
+    # --- incidents ------------------------------------------------------------------------------------------
 
     def incidents(self) -> Sequence[Incident]:
         """Return the open incidents that this run continues, and resolve all others."""
@@ -270,7 +279,7 @@ class _TakeoverReader:
         history = self._journal.clock_history()
         return history.correction_s(incident.opened_wall) if history else 0.0
 
-    # --- heartbeats --------------------------------------------------------------------------------------------------
+    # --- heartbeats -----------------------------------------------------------------------------------------
 
     def heartbeats(self, incidents: Sequence[Incident]) -> Sequence[Heartbeat]:
         """Return the unsettled heartbeats that this run settles, and set aside all others."""
@@ -283,20 +292,25 @@ class _TakeoverReader:
             self._journal.set_aside_unsettled([heartbeat.id for heartbeat, _ in failing])
             _, cause = failing[0]
             self._say(
-                f"cannot resume {len(failing)} of the unsettled heartbeats ({cause}); they are set aside in the journal"
+                f"cannot resume {len(failing)} of the unsettled heartbeats ({cause}); "
+                "they are set aside in the journal"
             )
         return usable
 
     def _not_in_future(self, heartbeat: Heartbeat) -> Heartbeat:
-        # After the clock was set back, the ledger would wait for the due time, and the result would bring the wrong date into this run.
+        # After the clock was set back, the ledger would wait for the due time, and the result would bring the
+        # wrong date into this run.
         if heartbeat.due_at <= self._now:
             return heartbeat
         return replace(heartbeat, due_at=self._now, due_wall=self._now_wall)
 
-    # --- the trial ---------------------------------------------------------------------------------------------------
+    # --- the trial ------------------------------------------------------------------------------------------
 
     def _try_judge(self, incidents: Sequence[Incident], heartbeats: Sequence[Heartbeat]) -> None:
-        """Pass the records to a new judge, and let the time pass until the heartbeats are settled. Raises what the judge raises."""
+        """Pass the records to a new judge, and let the time pass until the heartbeats are settled.
+
+        Raises what the judge raises.
+        """
         watch = watch_of(self._plan, self._offset_s, lambda wall: IncidentId(f"trial-{wall}"), incidents)
         for heartbeat in heartbeats:
             watch.observe_all([Resumed(heartbeat, self._now)])
@@ -311,8 +325,8 @@ def _separate_failing(
 ) -> tuple[list[T], list[tuple[T, str]]]:
     """Return the records with which `trial` raises nothing, and the others, each with the text of its error.
 
-    The records are tried together, and halves of them only after a failure, because each trial builds a judge. If the trial fails
-    without any record, none is to blame.
+    The records are tried together, and halves of them only after a failure, because each trial builds a
+    judge. If the trial fails without any record, none is to blame.
     """
     usable: list[T] = []
     failing: list[tuple[T, str]] = []

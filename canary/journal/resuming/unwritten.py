@@ -19,7 +19,10 @@ class _LastEvents(msgspec.Struct):
 
 
 class UnwrittenEvents:
-    """The slot for events in the reserve of `journal`. `offset_s` is Unix time minus the monotonic time of this run."""
+    """The slot for events in the reserve of `journal`.
+
+    `offset_s` is Unix time minus the monotonic time of this run.
+    """
 
     def __init__(self, journal: Path, offset_s: float) -> None:
         self._reserve = ReserveSlot(journal, Slot.EVENTS)
@@ -35,7 +38,10 @@ class UnwrittenEvents:
         return [transition_on_wall(event, -self._offset_s) for event in events if event is not None]
 
     def replace(self, unwritten: Iterable[object]) -> None:
-        """Keep those of these events that the next run would need, in place of the present ones. The oldest must come first."""
+        """Keep those of these events that the next run would need, in place of the present ones.
+
+        The oldest must come first.
+        """
         last = _LastEvents()
         for event in unwritten:
             if not isinstance(event, (IncidentChanged, Blind, ClockWrong)):

@@ -1,4 +1,6 @@
-"""Sums: the counts of deliveries that the journal keeps after their heartbeats are deleted. Reports and charts are made from them.
+"""Sums: the counts of deliveries that the journal keeps after their heartbeats are deleted.
+
+Reports and charts are made from them.
 
     sum.py        the record `Sum`, and how sums are added
     latencies.py  the histogram of latencies in a sum
@@ -14,8 +16,8 @@
     runs.py       records what was configured, and when the agent was stopped
     guard.py      keeps a bug in the sums from stopping the rest of the journal
 
-A sum has a *width*: it counts the deliveries that were due in one minute, hour or day, or at exactly one time. The time that it covers
-is its *slot*. Narrow sums are deleted earlier than wide ones.
+A sum has a *width*: it counts the deliveries that were due in one minute, hour or day, or at exactly one
+time. The time that it covers is its *slot*. Narrow sums are deleted earlier than wide ones.
 """
 
 from canary.journal.clock.history import Stretch

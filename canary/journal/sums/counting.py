@@ -1,7 +1,9 @@
-"""Turns heartbeats and transitions into sums. The agent that writes a journal and all its readers count in this one way.
+"""Turns heartbeats and transitions into sums.
 
-A sum has two kinds of counts. Verdicts, latencies and details come straight from the result of a heartbeat. The availability also
-depends on what happens afterwards, such as how soon a lost session returns. So it comes later, from a `Replay` of all events.
+The agent that writes a journal and all its readers count in this one way. A sum has two kinds of counts.
+Verdicts, latencies and details come straight from the result of a heartbeat. The availability also depends on
+what happens afterwards, such as how soon a lost session returns. So it comes later, from a `Replay` of all
+events.
 """
 
 from collections import Counter, defaultdict
@@ -71,22 +73,35 @@ from canary.judge.spotcheck import UNJUDGED
 
 ROUTE_FEATURES = ("same_node", "same_build", "same_region", "session")
 SHAPE_FEATURES = ("size", "text", "channel")
-"""Attributes by which deliveries are compared. Nodes and builds are missing here because the cells have them."""
+"""Attributes by which deliveries are compared.
+
+Nodes and builds are missing here because the cells have them.
+"""
 
 HEARTBEAT_KEYS_MAX, ANSWER_MAX = 30, 200
-"""An error text can differ for each heartbeat. Beyond so many keys in a sum it counts as OTHERS, and it has at most so many letters."""
+"""An error text can differ for each heartbeat.
+
+Beyond so many keys in a sum it counts as OTHERS, and it has at most so many letters.
+"""
 
 CLOCK_ERROR_MAX_S = 1.0
 """A latency between two agents is not known if their clocks may differ by more than this."""
 
 SESSIONS_BACK_S = 3600.0
-"""How long before a period, or before an incident that was open at its begin, the state of the sessions is read."""
+"""How long before a period, or before an incident that was open at its begin, the state of the sessions is
+read.
+"""
 
 DISORDER_S = 3600.0
-"""A result is stored at most this long after those of other heartbeats with its due time, also after a restart."""
+"""A result is stored at most this long after those of other heartbeats with its due time, also after a
+restart.
+"""
 
 SLICE_ROWS = 2_000
-"""About so many heartbeats are counted at once when sums are made from stored rows. It takes some tenths of a second."""
+"""About so many heartbeats are counted at once when sums are made from stored rows.
+
+It takes some tenths of a second.
+"""
 
 Stored = tuple[int, Transition | Closed | Completed]
 """The position of a row, and its event."""
@@ -95,13 +110,17 @@ _AT = attrgetter("at")
 
 
 class _OpenSum:
-    """A sum that still grows. Deliveries are counted by their labels, and become details only at the end, which is much faster."""
+    """A sum that still grows.
+
+    Deliveries are counted by their labels, and become details only at the end, which is much faster.
+    """
 
     __slots__ = ("latency", "routes", "shapes", "sum")
 
     def __init__(self, empty: Sum) -> None:
         self.sum = empty
-        # Not `Counter[Shape]()`, which gives each counter a dictionary of attributes. A report has a thousand open sums.
+        # Not `Counter[Shape]()`, which gives each counter a dictionary of attributes. A report has a thousand
+        # open sums.
         self.routes: Counter[tuple[Route, Labels]] = Counter()
         self.shapes: Counter[Shape] = Counter()
         self.latency: dict[int, int] = {}
@@ -126,7 +145,10 @@ class _OpenSum:
     def count_latencies(
         self, latencies_s: Iterable[float], error_s: float | None, is_extra: bool, times: int = 1
     ) -> None:
-        """Count latencies `times` times. `error_s` is their largest error; if it is None, they count from the fastest delivery."""
+        """Count latencies `times` times.
+
+        `error_s` is their largest error; if it is None, they count from the fastest delivery.
+        """
         if is_in_doubt(error_s):
             for latency_s in latencies_s:
                 add_counts(self.sum.latency_floors, {latency_bucket(latency_s - (error_s or 0.0)): times})
@@ -161,8 +183,8 @@ def is_in_doubt(clock_error_s: float | None) -> bool:
 
 @lru_cache(256)
 def _shared(route: Route, labels: Labels) -> tuple[Route, Labels]:
-    # The cache returns the first of equal pairs. Each row that is read has labels of its own, which would be half of the memory of
-    # exact sums.
+    # The cache returns the first of equal pairs. Each row that is read has labels of its own, which would be
+    # half of the memory of exact sums.
     return route, labels
 
 
@@ -201,12 +223,16 @@ class OpenSums:
         self.exact_before = exact_before
         self._runs = runs or StoredRuns()
         self.summed_wall = -inf
-        """The `Progress` of the stored sums, which may lie within a minute. That minute then has two open sums, so that `take` can
-        leave the deliveries from this time on. If they were stored without a new progress, they would be counted again."""
+        """The `Progress` of the stored sums, which may lie within a minute. That minute then has two open
+        sums, so that `take` can leave the deliveries from this time on. If they were stored without a new
+        progress, they would be counted again.
+        """
         self._open: dict[tuple[float, int, SumKey], _OpenSum] = {}
         """By the earliest due time that a sum can have, its width and its key."""
         self._windows: dict[tuple[str, float, float], MaintenanceWindow] = {}
-        """The maintenance windows by id, begin and the end of their run, with the times in which they were in effect."""
+        """The maintenance windows by id, begin and the end of their run, with the times in which they were in
+        effect.
+        """
         self._regular: dict[tuple[float, str], HeartbeatId] = {}
         """The first heartbeat that was counted, by the begin of a period and the sender."""
         self._clocks_in_doubt: dict[tuple[str, str], bool] = {}
@@ -217,8 +243,9 @@ class OpenSums:
     def note_maintenance(self, changed: MaintenanceChanged) -> None:
         """Note that a maintenance window has begun, changed or ended.
 
-        It counts only from the first event about it: a window may be stored with a begin in the past. It ends with the run, because
-        an operator may end it while the agent is stopped. The next run reports it again.
+        It counts only from the first event about it: a window may be stored with a begin in the past. It ends
+        with the run, because an operator may end it while the agent is stopped. The next run reports it
+        again.
         """
         window = window_after(changed)
         run_end_wall = self._runs.next_begin_wall(changed.at)
@@ -349,14 +376,15 @@ class OpenSums:
 class Summer:
     """Counts the rows of a journal from the Unix time `begin_wall` on, and then further events.
 
-    Pass the rows of `stored` to `add`, and later ones to `add_stored`. Take the sums before `closed_wall` from `sums`, or all of them
-    with `finish`.
+    Pass the rows of `stored` to `add`, and later ones to `add_stored`. Take the sums before `closed_wall`
+    from `sums`, or all of them with `finish`.
 
     Args:
         journal: has the plans of the runs.
         begin_wall: stored rows about earlier deliveries are not counted.
-        exact_before: deliveries that were due before this Unix time get exact sums, all others sums by minute.
-        only: the begin and the end of the due times that get sums. The rows around them still decide how they count.
+        exact_before: deliveries that were due before this Unix time get exact sums, all others sums by
+        minute. only: the begin and the end of the due times that get sums. The rows around them still decide
+        how they count.
     """
 
     def __init__(
@@ -374,7 +402,10 @@ class Summer:
         """The latest due time that was counted."""
 
     def closed_wall(self, width_s: int = MINUTE) -> float:
-        """Return the begin of the first sums of this width that still grow. Only a result that comes very late changes an earlier one."""
+        """Return the begin of the first sums of this width that still grow.
+
+        Only a result that comes very late changes an earlier one.
+        """
         return slot_begin(self._replay.settled_wall, width_s)
 
     def stored(
@@ -407,7 +438,10 @@ class Summer:
                 yield row
 
     def add(self, event: Transition | Closed | Completed, offset_s: float = 0.0) -> None:
-        """Count the next event. Its times are Unix times; those of a `Completed` become so by adding `offset_s`."""
+        """Count the next event.
+
+        Its times are Unix times; those of a `Completed` become so by adding `offset_s`.
+        """
         if isinstance(event, Completed):
             self._add_completed(event, offset_s)
         elif isinstance(event, Closed):
@@ -417,8 +451,8 @@ class Summer:
         elif isinstance(event, COUNTED_TRANSITIONS):
             self._count_due(self._replay.count(event))
 
-    # The replay places a heartbeat by `due_at`, and a sum by `due_wall`. They differ for a heartbeat of another agent, so both methods
-    # give the replay a copy in which they are equal.
+    # The replay places a heartbeat by `due_at`, and a sum by `due_wall`. They differ for a heartbeat of
+    # another agent, so both methods give the replay a copy in which they are equal.
 
     def _add_completed(self, completed: Completed, offset_s: float) -> None:
         due_wall = completed.heartbeat.due_wall
@@ -439,7 +473,8 @@ class Summer:
     def add_stored(self, journal: Follower, rows: Iterable[Stored], offset_s: float = 0.0) -> None:
         """Count new rows of the journal as `add` does. A new result of a heartbeat replaces its earlier one.
 
-        Availability that is final already stays as it is: a heartbeat that turns up so late has failed in any case.
+        Availability that is final already stays as it is: a heartbeat that turns up so late has failed in any
+        case.
         """
 
         def wall_of(row: Stored) -> float:
@@ -487,7 +522,10 @@ class Summer:
 def positions_of(
     journal: Follower, begin_wall: float, end_wall: float, last: float = inf, after: int = 0
 ) -> tuple[float, float]:
-    """Return two positions between which the heartbeats of a period are stored. They lie between `after` and `last`."""
+    """Return two positions between which the heartbeats of a period are stored.
+
+    They lie between `after` and `last`.
+    """
     first_position, last_position = journal.positions_between(
         begin_wall - DISORDER_S, end_wall + DISORDER_S, after
     )

@@ -5,7 +5,8 @@ The keys of `Sum.details`, where OUTCOME is TOTAL, FAILED or, for a cell, also e
     (CELL, sender's node, receiver's node, OUTCOME)    (ROUTE, sender, receiver, OUTCOME)
     (FEATURE, attribute, value, OUTCOME)               (UNJUDGED_KEY,)
 
-The keys of `Sum.heartbeats`: (TOTAL,), (FAILED,), (KIND, kind of failure), (ANSWER, text) and (LOOK, oracle, OUTCOME).
+The keys of `Sum.heartbeats`: (TOTAL,), (FAILED,), (KIND, kind of failure), (ANSWER, text) and (LOOK, oracle,
+OUTCOME).
 """
 
 from collections import Counter
@@ -20,7 +21,10 @@ OTHERS = "others"
 """Stands for the nodes or texts that exceed a limit."""
 
 NODES_MAX = 32
-"""The most nodes that the sum of an hour or a day names. Where nodes come and go, each deploy brings new names."""
+"""The most nodes that the sum of an hour or a day names.
+
+Where nodes come and go, each deploy brings new names.
+"""
 
 DetailKey = tuple[str, ...]
 """A key of `Sum.details` or `Sum.heartbeats`."""

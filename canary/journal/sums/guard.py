@@ -1,8 +1,9 @@
 """Keeps a bug in the sums from stopping the rest of the journal.
 
-Sums are written in the transaction of their rows. So a bug in them rolls back the rows too, and the journal repeats the transaction while
-the sums pause. Afterwards they count the stored rows and have lost nothing. If they fail again and again, the cause is probably in these
-rows. The journal then sets them aside: they stay stored, but no sum contains them, so their time counts as not watched.
+Sums are written in the transaction of their rows. So a bug in them rolls back the rows too, and the journal
+repeats the transaction while the sums pause. Afterwards they count the stored rows and have lost nothing. If
+they fail again and again, the cause is probably in these rows. The journal then sets them aside: they stay
+stored, but no sum contains them, so their time counts as not watched.
 """
 
 import sqlite3
@@ -37,7 +38,8 @@ class SumsGuard:
     Args:
         part: the name of the sums, for the operator.
         skip_rows: moves the progress of the sums past the rows on which they fail, within a transaction.
-        can_repair: returns True if the journal would replace a damaged file now. If not, damage counts as a failure of the sums.
+        can_repair: returns True if the journal would replace a damaged file now. If not, damage counts as a
+        failure of the sums.
     """
 
     def __init__(
@@ -64,7 +66,10 @@ class SumsGuard:
         return not self._has_run
 
     def run(self, step: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
-        """Call `step(*arguments)`, unless the sums pause. Errors of the disk pass; any other one is raised as SumsFailed."""
+        """Call `step(*arguments)`, unless the sums pause.
+
+        Errors of the disk pass; any other one is raised as SumsFailed.
+        """
         if self._paused_steps:
             self._paused_steps -= 1
             return

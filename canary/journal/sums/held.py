@@ -1,7 +1,8 @@
-"""Turns the results of probes into times down. A result holds until the next probe of its prober, and for one period at most.
+"""Turns the results of probes into times down.
 
-So the quicker pace at which a failing function is probed does not make that time weigh more. How long the latest result of a prober
-holds is not known yet. These results are kept in a note, and readers count them as if they held for a whole period.
+A result holds until the next probe of its prober, and for one period at most. So the quicker pace at which a
+failing function is probed does not make that time weigh more. How long the latest result of a prober holds is
+not known yet. These results are kept in a note, and readers count them as if they held for a whole period.
 """
 
 from collections import defaultdict
@@ -34,7 +35,10 @@ class HeldResult(Struct, frozen=True, array_like=True, gc=False):
 
 
 class HeldResults:
-    """The latest result of each prober of each function. Pass new ones to `add`, as far as possible in the order of their due times."""
+    """The latest result of each prober of each function.
+
+    Pass new ones to `add`, as far as possible in the order of their due times.
+    """
 
     def __init__(self, results: Iterable[HeldResult]) -> None:
         self._latest = defaultdict[tuple[str, str], dict[str, HeldResult]](dict)

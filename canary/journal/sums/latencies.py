@@ -1,4 +1,7 @@
-"""A histogram of latencies whose buckets grow by a constant ratio. Two histograms can be added, which quantiles cannot."""
+"""A histogram of latencies whose buckets grow by a constant ratio.
+
+Two histograms can be added, which quantiles cannot.
+"""
 
 from collections import Counter
 from collections.abc import Mapping
@@ -11,11 +14,17 @@ LATENCY_STEP = 1.05
 """The ratio between neighbouring buckets: latencies are kept to within 5 %. It is part of the file format."""
 
 LATENCY_MIN_S = 1e-5
-"""A shorter latency counts as this one. Between two machines it can be zero or negative, which has no logarithm."""
+"""A shorter latency counts as this one.
+
+Between two machines it can be zero or negative, which has no logarithm.
+"""
 
 
 def latency_bucket(latency_s: float) -> int:
-    """Return the bucket of a latency. Bucket n begins at LATENCY_STEP ** n seconds, so it is negative below one second."""
+    """Return the bucket of a latency.
+
+    Bucket n begins at LATENCY_STEP ** n seconds, so it is negative below one second.
+    """
     return floor(log(max(latency_s, LATENCY_MIN_S)) / log(LATENCY_STEP))
 
 
@@ -52,9 +61,9 @@ class LatencyHistogram:
         return LatencyQuantiles(count, self.quantile(0.5), self.quantile(0.95), self.quantile(0.99))
 
     def quantile(self, share: float) -> float:
-        """Return the latency in seconds within which this share of the deliveries arrived. It is the middle of a bucket.
+        """Return the latency in seconds within which this share of the deliveries arrived.
 
-        Raises ValueError if the histogram is empty.
+        It is the middle of a bucket. Raises ValueError if the histogram is empty.
         """
         rank = share * self.counts.total()
         counted = 0

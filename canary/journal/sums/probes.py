@@ -1,9 +1,12 @@
-"""The sums of probes: how they are counted, stored and read. They have a table of their own, so no figure of heartbeats contains them.
+"""The sums of probes: how they are counted, stored and read.
 
-The result of a probe never changes. So a note has the position of the last row that is in the stored sums, and readers count the later
-rows themselves. A period is widened to whole minutes and, where these have expired, to whole hours or days. Pruning changes no figure.
+They have a table of their own, so no figure of heartbeats contains them. The result of a probe never changes.
+So a note has the position of the last row that is in the stored sums, and readers count the later rows
+themselves. A period is widened to whole minutes and, where these have expired, to whole hours or days.
+Pruning changes no figure.
 
-In these sums a delivery is one `Observation`, and a heartbeat is one probe. They have no `minutes` and no `verdicts`.
+In these sums a delivery is one `Observation`, and a heartbeat is one probe. They have no `minutes` and no
+`verdicts`.
 """
 
 import sqlite3
@@ -43,7 +46,10 @@ NARROWER = {DAY: HOUR, HOUR: MINUTE}
 """The next narrower width after each width."""
 
 KEPT_S = {MINUTE: 2.0 * DAY, HOUR: 35.0 * DAY, DAY: HOURS_KEPT_S}
-"""How long the sums of each width are kept. Those of the onset and the end of a function's incident are kept as long as the days."""
+"""How long the sums of each width are kept.
+
+Those of the onset and the end of a function's incident are kept as long as the days.
+"""
 
 ROWS_MAX = 10_000
 """Rows that are counted at once."""
@@ -72,7 +78,7 @@ def probe_periods(journal: JournalRecords) -> Periods:
     return periods
 
 
-# --- counting --------------------------------------------------------------------------------------------------------
+# --- counting -----------------------------------------------------------------------------------------------
 
 
 def _summed_position(journal: Follower) -> int:
@@ -147,11 +153,14 @@ def _count(probe_sum: Sum, sender_node: str, observation: Observation) -> None:
     add_counts(probe_sum.details, dict.fromkeys(keys, 1))
 
 
-# --- writing ---------------------------------------------------------------------------------------------------------
+# --- writing ------------------------------------------------------------------------------------------------
 
 
 class ProbeSumWriter:
-    """Writes the sums of the probes in `journal`. Call its methods within a transaction of `database`, which `journal` reads."""
+    """Writes the sums of the probes in `journal`.
+
+    Call its methods within a transaction of `database`, which `journal` reads.
+    """
 
     def __init__(self, journal: Follower) -> None:
         self._journal = journal
@@ -195,7 +204,7 @@ class ProbeSumWriter:
             keep_only(database, TABLE, width_s, kept, wider_s)
 
 
-# --- reading ---------------------------------------------------------------------------------------------------------
+# --- reading ------------------------------------------------------------------------------------------------
 
 
 def probe_sums_between(
@@ -203,8 +212,8 @@ def probe_sums_between(
 ) -> list[Sum]:
     """Return the sums of the probes that were due between two Unix times, oldest first.
 
-    They are at most `width_s` wide, unless narrower ones have expired. Where several journals have watched a function of a shard at
-    the same time, only one of them counts.
+    They are at most `width_s` wide, unless narrower ones have expired. Where several journals have watched a
+    function of a shard at the same time, only one of them counts.
     """
     journals = followers(journal)
     while True:  # until no agent has stored sums in between
@@ -222,7 +231,10 @@ def probe_sums_between(
 
 @dataclass(frozen=True, slots=True)
 class _PeriodReader:
-    """Reads the sums of a period. It begins with days, and replaces a slot by its narrower ones where these count more exactly."""
+    """Reads the sums of a period.
+
+    It begins with days, and replaces a slot by its narrower ones where these count more exactly.
+    """
 
     journals: Sequence[Follower]
     unsummed: Sequence[list[Sum]]
@@ -245,7 +257,8 @@ class _PeriodReader:
         for slot_wall in sorted(slots):
             chosen, is_whole = choose_for_each(slots[slot_wall].values())
             is_inside = self.begin_wall <= slot_wall <= self.end_wall - width_s
-            # The failures in the sums of an older version have no times, so the hours show best when they were.
+            # The failures in the sums of an older version have no times, so the hours show best when they
+            # were.
             has_untimed = any(part.deliveries.failed and not part.key.pace for part in chosen)
             width_max_s = min(self.width_max_s, HOUR) if has_untimed else self.width_max_s
             is_exact_enough = is_inside and is_whole and width_s <= width_max_s

@@ -1,7 +1,7 @@
 """Returns the sums of a period, from one journal or from several as one. Pruning does not change the result.
 
-The last hour of a journal and its incidents are counted exactly. Elsewhere a period is widened to whole minutes and, where these have
-expired, to whole hours. `counted_period` returns these limits.
+The last hour of a journal and its incidents are counted exactly. Elsewhere a period is widened to whole
+minutes and, where these have expired, to whole hours. `counted_period` returns these limits.
 """
 
 from collections import defaultdict
@@ -38,14 +38,16 @@ def sums_between(
     width_s: int = HOUR,
     stored_only: bool = False,
 ) -> Iterator[Sum]:
-    """Yield the sums of the deliveries that were due between two Unix times, oldest first. A time and key can have several.
+    """Yield the sums of the deliveries that were due between two Unix times, oldest first.
+
+    A time and key can have several.
 
     Args:
-        journal: one journal or several. Where several have watched a shard from one region, only one of them counts.
-        begin_wall: the begin of the period.
-        end_wall: its end, which does not belong to it.
-        width_s: HOUR, MINUTE or EXACT. Sums at the edges are narrower, and wider ones stand in for those that are not kept.
-        stored_only: leave out what must be counted from rows: the last two minutes, and a journal of an older format.
+        journal: one journal or several. Where several have watched a shard from one region, only one of them
+        counts. begin_wall: the begin of the period. end_wall: its end, which does not belong to it. width_s:
+        HOUR, MINUTE or EXACT. Sums at the edges are narrower, and wider ones stand in for those that are not
+        kept. stored_only: leave out what must be counted from rows: the last two minutes, and a journal of an
+        older format.
     """
     if begin_wall >= end_wall:
         return iter(())
@@ -85,7 +87,7 @@ def followers(journal: JournalRecords) -> Sequence[Follower]:
     return journal.journals if isinstance(journal, JournalGroup) else [journal]
 
 
-# --- one journal -----------------------------------------------------------------------------------------------------
+# --- one journal --------------------------------------------------------------------------------------------
 
 
 class _PeriodPart(NamedTuple):
@@ -97,7 +99,10 @@ class _PeriodPart(NamedTuple):
 
 
 class _Source:
-    """The sums of one journal. `incidents` are those of all journals that are read, since each needs exact sums from all of them."""
+    """The sums of one journal.
+
+    `incidents` are those of all journals that are read, since each needs exact sums from all of them.
+    """
 
     def __init__(self, journal: Follower, incidents: Iterable[Incident], stored_only: bool) -> None:
         self._journal, self._stored_only = journal, stored_only
@@ -106,7 +111,8 @@ class _Source:
     def parts(self, begin_wall: float, end_wall: float, width_s: int) -> Iterator[_PeriodPart]:
         """Divide a period into parts, in order: sums of `width_s` in the middle, and narrower ones towards both edges.
 
-        A part for which these are not kept is widened, so it may reach beyond the period and overlap the next part.
+        A part for which these are not kept is widened, so it may reach beyond the period and overlap the next
+        part.
         """
         for begin, end in pairwise(_cuts(begin_wall, end_wall, width_s)):
             if width_s == HOUR and whole_slots(begin, end, HOUR) == (begin, end):
@@ -180,7 +186,8 @@ class _Source:
             if unsummed_wall < end_wall:
                 yield from sums_of_rows(journal, unsummed_wall, end_wall, MINUTE)
             return
-        # Exact sums are stored only up to `pruned_wall`. That is later than `summed_wall` only after the clock was set back.
+        # Exact sums are stored only up to `pruned_wall`. That is later than `summed_wall` only after the
+        # clock was set back.
         unpruned_wall = min(max(begin_wall, progress.pruned_wall), end_wall)
         if unsummed_wall < unpruned_wall:
             yield from sums_of_rows(journal, unsummed_wall, unpruned_wall, EXACT)
@@ -203,7 +210,7 @@ def _sources(journal: JournalRecords, begin_wall: float, stored_only: bool) -> l
     return [_Source(follower, incidents, stored_only) for follower in followers(journal)]
 
 
-# --- several journals ------------------------------------------------------------------------------------------------
+# --- several journals ---------------------------------------------------------------------------------------
 
 
 class _SourcedSum(NamedTuple):
@@ -226,7 +233,8 @@ def _merged(sources: Sequence[_Source], begin_wall: float, end_wall: float, widt
     for slot_wall, in_slot in groupby(in_order, key=lambda sourced: slot_of(sourced.sum.begin_wall, slot_s)):
         chosen, is_whole = _choose(in_slot)
         if width_s == HOUR and not is_whole:
-            # The journals have watched different parts of this hour, which overlap. Its minutes separate them.
+            # The journals have watched different parts of this hour, which overlap. Its minutes separate
+            # them.
             yield from _merged(sources, max(slot_wall, begin_wall), min(slot_wall + HOUR, end_wall), MINUTE)
         else:
             judge_silences(chosen)
@@ -249,7 +257,10 @@ def _choose(in_slot: Iterable[_SourcedSum]) -> tuple[list[Sum], bool]:
 
 
 def choose_for_each(subjects: Iterable[dict[int, list[Sum]]]) -> tuple[list[Sum], bool]:
-    """Apply `without_doubles` to the sums of each subject, given by journal. The flag is True if it is for all subjects."""
+    """Apply `without_doubles` to the sums of each subject, given by journal.
+
+    The flag is True if it is for all subjects.
+    """
     chosen: list[Sum] = []
     are_all_whole = True
     for by_source in subjects:
@@ -267,15 +278,17 @@ class _Candidate(NamedTuple):
 
 
 def without_doubles(views: list[list[Sum]]) -> tuple[list[Sum], bool]:
-    """Choose among the sums that several journals have about one time, shard and receiver region. `views` has a list for each journal.
+    """Choose among the sums that several journals have about one time, shard and receiver region.
 
-    The journal that has watched longest counts, and of equal ones that with the most failures. Others count only if they watched at
-    another time. Also returns whether the chosen ones cover all that any journal has watched.
+    `views` has a list for each journal. The journal that has watched longest counts, and of equal ones that
+    with the most failures. Others count only if they watched at another time. Also returns whether the chosen
+    ones cover all that any journal has watched.
     """
     if len(views) == 1:
         return views[0], True
     candidates = [_Candidate(sums, _watched_in(sums)) for sums in views]
-    # Agents that ran all the time differ by a few seconds, because their heartbeats are due at different moments.
+    # Agents that ran all the time differ by a few seconds, because their heartbeats are due at different
+    # moments.
     long_enough_s = max(length_s(candidate.watched) for candidate in candidates) - SILENCE_S / 3
 
     def rank(candidate: _Candidate) -> tuple[float, float, float]:

@@ -1,7 +1,7 @@
 """Records what the sums cannot show: what was configured at each time, when the agent was stopped, and the planned work of that time.
 
-The record is one note, which changes when a run begins or ends, and with each maintenance window. A journal of an older version has
-none until an agent writes it. `canary/outputs/slo/history.py` reads it.
+The record is one note, which changes when a run begins or ends, and with each maintenance window. A journal
+of an older version has none until an agent writes it. `canary/outputs/slo/history.py` reads it.
 """
 
 from collections.abc import Iterable
@@ -68,7 +68,10 @@ class RunLog(Struct):
     setups: list[tuple[float, Setup]] = field(default_factory=list)
     """Each with the time from which it applied, in order of these times."""
     pauses: list[Stretch] = field(default_factory=list)
-    """The times between two runs. Of a longer one only the first PAUSE_MAX_S are listed, because a wrong clock may have made it."""
+    """The times between two runs.
+
+    Of a longer one only the first PAUSE_MAX_S are listed, because a wrong clock may have made it.
+    """
     windows: list[MaintenanceWindow] = field(default_factory=list)
     """The maintenance windows that have begun or were cancelled, without their reasons."""
     has_ended: bool = False
@@ -109,6 +112,9 @@ def run_log(journal: Follower, now_wall: float = inf) -> RunLog:
 
 
 def window_after(changed: MaintenanceChanged) -> MaintenanceWindow:
-    """Return the window of an event whose time is a Unix time. One that is over ends with the event at the latest."""
+    """Return the window of an event whose time is a Unix time.
+
+    One that is over ends with the event at the latest.
+    """
     window = changed.window
     return replace(window, end_wall=min(window.end_wall, changed.at)) if changed.over else window

@@ -1,8 +1,9 @@
 """Judges the silence that the agent of one region has recorded by the journal of the agent that sends.
 
-An agent that receives nothing from another one cannot know whether that agent runs, and counts the deliveries as not watched. With
-both journals it is known. They have failed if the sender's agent saw its own deliveries fail at that time, as when the chat refuses
-all sends, or if it went on sending during a long silence. They were not due if a sender was between two sessions.
+An agent that receives nothing from another one cannot know whether that agent runs, and counts the deliveries
+as not watched. With both journals it is known. They have failed if the sender's agent saw its own deliveries
+fail at that time, as when the chat refuses all sends, or if it went on sending during a long silence. They
+were not due if a sender was between two sessions.
 """
 
 from collections import defaultdict
@@ -41,7 +42,8 @@ def _judge_route(home: Sequence[Sum], far: Sequence[Sum]) -> None:
         if not at_home.due:
             continue
         sending_s = _length_in(sending, minute)
-        # Without stretches of silence, as in the sums of older versions, both agents are assumed to have run equally long.
+        # Without stretches of silence, as in the sums of older versions, both agents are assumed to have run
+        # equally long.
         far_s = _length_in(united([*silent, *receiving]), minute) if _length_in(silent, minute) else sending_s
         if not far_s:
             continue

@@ -1,7 +1,7 @@
 """The table of sums, and how long each width is kept. No limit of the journal's size or age deletes a sum.
 
-A row has all sums of one hour, of one minute, or the exact sums of one minute. An hour is always the sum of its minutes. Exact sums
-are stored only in place of heartbeats that are pruned, and only for `exact_times`.
+A row has all sums of one hour, of one minute, or the exact sums of one minute. An hour is always the sum of
+its minutes. Exact sums are stored only in place of heartbeats that are pruned, and only for `exact_times`.
 """
 
 import sqlite3
@@ -27,7 +27,10 @@ MINUTES_KEPT_S = 14 * 86400.0
 """Sums by minute are kept for so long, and those of `exact_times` as long as the hours."""
 
 RECENT_S = HOUR + 2.0 * MINUTE
-"""The last part of a journal that is counted exactly. A chart of a longer time has steps of at least a minute."""
+"""The last part of a journal that is counted exactly.
+
+A chart of a longer time has steps of at least a minute.
+"""
 
 AROUND_S = 2.0 * MINUTE
 """More than a report shows before and after an incident."""
@@ -47,7 +50,10 @@ class SumsProgress(Struct, frozen=True):
     """
 
     summed: float | None = None
-    """The deliveries that were due before this time are in the table. Later ones are counted from the rows."""
+    """The deliveries that were due before this time are in the table.
+
+    Later ones are counted from the rows.
+    """
     pruned: float | None = None
     """Rows before this time may have been deleted. The table has exact sums in their place."""
     last_due: float | None = None
@@ -55,9 +61,14 @@ class SumsProgress(Struct, frozen=True):
     incomplete: float | None = None
     """Heartbeats before this time had been deleted when the sums were made."""
     after: Positions = (0, 0)
-    """Only rows after these positions remain to be counted. Earlier ones were written before the clock was set back, or are set aside."""
+    """Only rows after these positions remain to be counted.
+
+    Earlier ones were written before the clock was set back, or are set aside.
+    """
     inexact: tuple[Stretch, ...] = ()
-    """Times after `pruned` whose rows were deleted without exact sums, because the clock was set back to before them."""
+    """Times after `pruned` whose rows were deleted without exact sums, because the clock was set back to
+    before them.
+    """
 
     @property
     def summed_wall(self) -> float:
@@ -109,8 +120,8 @@ def _last_due_walls(journal: Follower, after: Positions) -> list[float]:
 def exact_times(incidents: Iterable[Incident], last_wall: float | None) -> list[Stretch]:
     """Return the whole minutes, as ranges in order, in which a period is counted exactly, before and after pruning.
 
-    These are the last hour of a journal whose last heartbeat was due at `last_wall`, and the incidents of heartbeats. Of an incident
-    that lasts longer than an hour, only the onset and the end belong to them.
+    These are the last hour of a journal whose last heartbeat was due at `last_wall`, and the incidents of
+    heartbeats. Of an incident that lasts longer than an hour, only the onset and the end belong to them.
     """
     recent_wall = -inf if last_wall is None else last_wall - RECENT_S
     times = [(recent_wall, inf)]
@@ -194,7 +205,10 @@ def store_progress(database: sqlite3.Connection, progress: SumsProgress) -> None
 
 
 def expire_sums(database: sqlite3.Connection, exact: Sequence[Stretch], clock: ClockHistory) -> None:
-    """Delete the sums that are too old for their width, within a transaction. `exact` are the `exact_times`."""
+    """Delete the sums that are too old for their width, within a transaction.
+
+    `exact` are the `exact_times`.
+    """
     for width_s in (EXACT, MINUTE, HOUR):
         keep_only(database, "sums", width_s, clock.kept_times(HOURS_KEPT_S), HOUR)
     keep_only(database, "sums", EXACT, exact, MINUTE)

@@ -1,4 +1,7 @@
-"""Operations on sets of times. Each set is a list of stretches that are in order and do not overlap, as `united` returns it."""
+"""Operations on sets of times.
+
+Each set is a list of stretches that are in order and do not overlap, as `united` returns it.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence

@@ -17,7 +17,10 @@ K = TypeVar("K")
 _NO_DELIVERIES = Availability()
 
 EXACT, MINUTE, HOUR, DAY = 0, 60, 3600, 86400
-"""The widths of sums in seconds. An exact sum has the deliveries of one due time. Only probes have sums by day."""
+"""The widths of sums in seconds.
+
+An exact sum has the deliveries of one due time. Only probes have sums by day.
+"""
 
 SILENCE_S = 15.0
 """Seconds without a watched delivery from which a time is not watched. It covers the start of an agent."""
@@ -35,9 +38,11 @@ class SumKey(Struct, frozen=True, array_like=True, gc=False, cache_hash=True, or
     planned: bool = False
     """True if the deliveries were due during a maintenance window of the shard."""
     pace: float = 0.0
-    """Grows with the deliveries that the plan makes due in a second, so that the sums of different plans can be weighed.
+    """Grows with the deliveries that the plan makes due in a second, so that the sums of different plans can
+    be weighed.
 
-    0 if the plan is not known, as in the sums of older versions."""
+    0 if the plan is not known, as in the sums of older versions.
+    """
 
 
 class Down(NamedTuple):
@@ -58,22 +63,32 @@ class Sum(Struct, array_like=True, gc=False):
     minutes: dict[int, Availability] = field(default_factory=dict)
     """`deliveries` by the Unix time at which each minute begins."""
     watched: list[Stretch] = field(default_factory=list)
-    """The times for which watched deliveries stand, each for its period, without a pause of more than SILENCE_S. In order."""
+    """The times for which watched deliveries stand, each for its period, without a pause of more than
+    SILENCE_S. In order.
+    """
     verdicts: dict[str, int] = field(default_factory=dict)
     latency: dict[int, int] = field(default_factory=dict)
     """A histogram; see `LatencyHistogram`."""
     details: dict[tuple[str, ...], int] = field(default_factory=dict)
     """Deliveries by pair of nodes, route and feature. `counting.py` lists the keys."""
     heartbeats: dict[tuple[str, ...], int] = field(default_factory=dict)
-    """Counts of whole heartbeats. The sums of all receiver regions of a heartbeat have them, so they must not be added across regions."""
+    """Counts of whole heartbeats.
+
+    The sums of all receiver regions of a heartbeat have them, so they must not be added across regions.
+    """
     latency_floors: dict[int, int] = field(default_factory=dict)
-    """A histogram of the deliveries that are not in `latency`, because the clocks of two agents were in doubt: the least they took."""
+    """A histogram of the deliveries that are not in `latency`, because the clocks of two agents were in
+    doubt: the least they took.
+    """
     extra_latency: dict[int, int] = field(default_factory=dict)
     """The part of `latency` that comes from further heartbeats or probes of a sender within one period."""
     extra_deliveries: Availability = Availability()
     """The same for the `deliveries` of probes. Those of heartbeats already share the weight of one."""
     silent: list[Stretch] = field(default_factory=list)
-    """The times in which nothing came from the senders of another agent, although this one worked. In order."""
+    """The times in which nothing came from the senders of another agent, although this one worked.
+
+    In order.
+    """
     down: list[Down] = field(default_factory=list)
     """The times in which probes failed, in order. They may lie after the due time of the probe."""
 
@@ -113,7 +128,10 @@ class Sum(Struct, array_like=True, gc=False):
 
 
 def _averaged(down: Iterable[Down]) -> list[Down]:
-    """Return the times in order. Those that touch become one, with the same seconds down, so that a long failure takes no space."""
+    """Return the times in order.
+
+    Those that touch become one, with the same seconds down, so that a long failure takes no space.
+    """
     result: list[Down] = []
     for part in sorted(down):
         if part.begin_wall >= part.end_wall:
@@ -137,7 +155,10 @@ def add_counts(counts: dict[K, int], more: Mapping[K, int]) -> None:
 
 
 def coarser(sums: Iterable[Sum], width_s: int) -> list[Sum]:
-    """Return new sums of this width, in order of time, that contain the given ones. With EXACT, those of one time and key are joined."""
+    """Return new sums of this width, in order of time, that contain the given ones.
+
+    With EXACT, those of one time and key are joined.
+    """
     totals: dict[tuple[float, SumKey], Sum] = {}
     for narrow in sums:
         begin_wall = slot_of(narrow.begin_wall, width_s)
@@ -166,8 +187,12 @@ def joined(stretches: Iterable[Stretch], gap_max_s: float = SILENCE_S) -> list[S
 
 
 def watched_s(stretches: Iterable[Stretch], begin_wall: float, end_wall: float) -> float:
-    """Return the seconds of a period that were watched, given `Sum.watched` of its sums. Pauses up to SILENCE_S count as watched."""
-    # The borders of the period are stretches of no length, so that a short pause beside them counts like any other.
+    """Return the seconds of a period that were watched, given `Sum.watched` of its sums.
+
+    Pauses up to SILENCE_S count as watched.
+    """
+    # The borders of the period are stretches of no length, so that a short pause beside them counts like any
+    # other.
     inside = [(begin_wall, begin_wall), (end_wall, end_wall)]
     for first, last in stretches:
         first, last = max(first, begin_wall), min(last, end_wall)

@@ -1,8 +1,8 @@
 """Weighs deliveries by the time that they stand for, so that no period, pace or number of canaries makes a time count more.
 
-At each moment, a share of the deliveries that are due fails. The time *down* is the integral of that share, and the availability is
-one less the time down over the time that was measured. Within a minute, the failures of a sum count as evenly spread. So do those of
-a whole hour of probes, in the sums of older versions.
+At each moment, a share of the deliveries that are due fails. The time *down* is the integral of that share,
+and the availability is one less the time down over the time that was measured. Within a minute, the failures
+of a sum count as evenly spread. So do those of a whole hour of probes, in the sums of older versions.
 """
 
 from collections import defaultdict
@@ -40,7 +40,10 @@ def measured_in(sums: Iterable[Sum]) -> list[Stretch]:
 
 
 def extend_down(down: list[Down], sums: Sequence[Sum]) -> None:
-    """Append the times with failures in the sums of the next slot of a shard and function. They may overlap, and then add up."""
+    """Append the times with failures in the sums of the next slot of a shard and function.
+
+    They may overlap, and then add up.
+    """
     # The last heartbeats of the slot before stand for their time only until those of this one take over.
     first_walls = [slot_sum.watched[0][0] for slot_sum in sums if slot_sum.watched and slot_sum.minutes]
     begin_wall = min(first_walls, default=inf)
@@ -72,7 +75,10 @@ def down_s(down: Iterable[Down], times: Sequence[Stretch]) -> float:
 
 
 def share_of_time(deliveries: Availability, failed_s: float, measured_s: float) -> float | None:
-    """Return the availability, given the seconds down and the seconds measured. None if no delivery was due and watched."""
+    """Return the availability, given the seconds down and the seconds measured.
+
+    None if no delivery was due and watched.
+    """
     if not deliveries.arrived or not measured_s:
         return deliveries.share
     return max(0.0, 1 - failed_s / measured_s)
@@ -92,7 +98,10 @@ def delivery_weights_s(sums: Sequence[Sum]) -> list[float]:
 
 
 def _shared_times_s(measured: Mapping[Group, Sequence[Stretch]]) -> dict[Group, float]:
-    """Return the seconds that each group has measured. Groups that measure at the same time share that time."""
+    """Return the seconds that each group has measured.
+
+    Groups that measure at the same time share that time.
+    """
     times_s = dict.fromkeys(measured, 0.0)
     borders = sorted({wall for times in measured.values() for stretch in times for wall in stretch})
     for wall, next_wall in pairwise(borders):
@@ -145,7 +154,8 @@ def _rates(slot_sum: Sum) -> Iterator[_Rate]:
         if first < last and deliveries.due:
             yield _Rate(first, last, deliveries.due / (last - first), deliveries.failed / (last - first))
             return
-    # The deliveries of a minute stand for the time until the next minute that has any, because a period may be longer than a minute.
+    # The deliveries of a minute stand for the time until the next minute that has any, because a period may
+    # be longer than a minute.
     measured = measured_in([slot_sum])
     minutes = sorted(minute for minute, deliveries in slot_sum.minutes.items() if deliveries.due)
     for minute, next_minute in zip(minutes, [*minutes[1:], inf], strict=False):

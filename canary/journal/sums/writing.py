@@ -1,8 +1,9 @@
 """Keeps the sums of a journal up to date, in the transactions that write its heartbeats.
 
-The sums of a minute are stored one to two minutes after its end, when its deliveries are decided, together with the `SumsProgress`.
-Until then readers count its rows. So after a kill or a refused transaction, counting continues from the stored progress. A journal
-of an older format has no progress. It is summed in the same way, a slice of its rows in each transaction.
+The sums of a minute are stored one to two minutes after its end, when its deliveries are decided, together
+with the `SumsProgress`. Until then readers count its rows. So after a kill or a refused transaction, counting
+continues from the stored progress. A journal of an older format has no progress. It is summed in the same
+way, a slice of its rows in each transaction.
 """
 
 import sqlite3
@@ -35,7 +36,10 @@ JUST_AFTER_S = 1e-3
 
 
 class SumWriter:
-    """Writes the sums of `journal`. Call the methods that take `database` within a transaction, and `reset` if that fails."""
+    """Writes the sums of `journal`.
+
+    Call the methods that take `database` within a transaction, and `reset` if that fails.
+    """
 
     def __init__(self, journal: Follower, wall_offset_s: float, slice_rows: int = SLICE_ROWS) -> None:
         self._journal, self._offset_s, self._slice_rows = journal, wall_offset_s, slice_rows
@@ -65,7 +69,8 @@ class SumWriter:
     ) -> None:
         """Count new events, and store the sums that are complete.
 
-        `before` are the last positions before the rows of the events. `now_wall` is the time of the run, or -inf if it is not known yet.
+        `before` are the last positions before the rows of the events. `now_wall` is the time of the run, or
+        -inf if it is not known yet.
         """
         summer = self._summer or self._catch_up(database, before)
         if summer is None:
@@ -86,14 +91,20 @@ class SumWriter:
             self._size_bytes = None
 
     def flush(self, database: sqlite3.Connection, end_wall: float | None = None) -> None:
-        """Store the sums of the latest deliveries too, as far as they are known. `end_wall` is the end of the run, if it ends."""
+        """Store the sums of the latest deliveries too, as far as they are known.
+
+        `end_wall` is the end of the run, if it ends.
+        """
         if self._summer is None:
             return
         sums = list(self._summer.finish(end_wall))
         self._store(database, sums, max(self._progress.summed_wall, self._summer.newest_wall + JUST_AFTER_S))
 
     def release(self, database: sqlite3.Connection, walls: Sequence[float]) -> None:
-        """Store all that a report needs of the rows with these dates, so that they can be deleted. Does nothing unless `is_caught_up`."""
+        """Store all that a report needs of the rows with these dates, so that they can be deleted.
+
+        Does nothing unless `is_caught_up`.
+        """
         if self._summer is None:
             return
         self._store_exact(database, self._summer, max(walls))
@@ -151,7 +162,10 @@ class SumWriter:
         return self._size_bytes
 
     def _catch_up(self, database: sqlite3.Connection, before: Positions) -> Summer | None:
-        """Count the stored rows that are not in the sums. If they are many, store the sums of one slice and return None."""
+        """Count the stored rows that are not in the sums.
+
+        If they are many, store the sums of one slice and return None.
+        """
         journal = self._journal
         progress = progress_of(journal)
         self._set_progress(database, progress)
@@ -170,7 +184,8 @@ class SumWriter:
     def _go_back(self, database: sqlite3.Connection, before: Positions, now_wall: float) -> Summer:
         """Continue at `now_wall`, although rows with later dates are counted already, because the clock was set back.
 
-        The progress would otherwise claim that the new rows are in the sums. From here on, positions separate them from the old ones.
+        The progress would otherwise claim that the new rows are in the sums. From here on, positions separate
+        them from the old ones.
         """
         self.flush(database)
         # Heartbeats that the run before left unsettled may be due a little earlier than this run began.

@@ -1,7 +1,7 @@
 """Makes one attempt to send a notification over HTTP, and classifies the answer.
 
-The reasons of failures never contain URLs, keys, or the body of an answer, because a destination may repeat in it what it
-received. Only an error code of a few words is quoted.
+The reasons of failures never contain URLs, keys, or the body of an answer, because a destination may repeat
+in it what it received. Only an error code of a few words is quoted.
 """
 
 import logging
@@ -25,7 +25,10 @@ from canary.outputs.proxies import httpx_proxy, proxy_to, with_proxy
 from canary.outputs.web.causes import cause_text, causes
 
 ATTEMPT_S = 15.0
-"""Time limit of one request. The Standard Webhooks specification recommends 15 to 30 s ("Request timeouts")."""
+"""Time limit of one request.
+
+The Standard Webhooks specification recommends 15 to 30 s ("Request timeouts").
+"""
 
 REFUSAL_S, REFUSAL_BYTES_MAX = 2.0, 4096
 """How long and how far the body of a 2xx answer is read to find a refusal in it."""
@@ -35,10 +38,11 @@ REDIRECT = "a redirect, which is not followed; configure the address to which it
 Status = Literal["accepted", "retry", "refused", "gone", "later", "unneeded", "withheld"]
 """What to do after an attempt.
 
-`retry`: send it again later. `refused`: discard it, because the destination never accepts this message. `gone`: send
-nothing more to this address. `later`: nothing failed, but it is not to be sent before `retry_after_s` has passed.
-`unneeded`: nothing was sent, because the destination has this state already or need not get it.
-`withheld`: a destination with `after`, `min_regions` or `shards` is not to get this first message now.
+`retry`: send it again later. `refused`: discard it, because the destination never accepts this message.
+`gone`: send nothing more to this address. `later`: nothing failed, but it is not to be sent before
+`retry_after_s` has passed. `unneeded`: nothing was sent, because the destination has this state already or
+need not get it. `withheld`: a destination with `after`, `min_regions` or `shards` is not to get this first
+message now.
 """
 
 SETTLED = ("accepted", "refused", "unneeded")
@@ -75,14 +79,18 @@ class HttpRequest:
     answer_max: int = 0
     """Bytes of the answer's body to read. A longer body is cut. 0: none."""
     refusal: Callable[[bytes], str] | None = None
-    """Returns the reason if the body of a 2xx answer refuses the request, else an empty string. None: 2xx is enough."""
+    """Returns the reason if the body of a 2xx answer refuses the request, else an empty string.
+
+    None: 2xx is enough.
+    """
 
 
 class HttpSender:
     """An HTTP client for notifications.
 
-    Call `prepare` before the agent begins to measure: it reads the certificate authorities, which may block the event loop for
-    20 ms or more. They are read again only after TLS has failed, because an authority can be renewed while an agent runs.
+    Call `prepare` before the agent begins to measure: it reads the certificate authorities, which may block
+    the event loop for 20 ms or more. They are read again only after TLS has failed, because an authority can
+    be renewed while an agent runs.
     """
 
     def __init__(self) -> None:
@@ -102,8 +110,8 @@ class HttpSender:
     async def send(self, request: HttpRequest) -> AttemptResult:
         """Send one HTTP request, and return whether the server accepted it.
 
-        The request is not repeated, and redirects are not followed. It uses the forward proxy that environment variables such
-        as HTTPS_PROXY select. The reason of a failure names that proxy.
+        The request is not repeated, and redirects are not followed. It uses the forward proxy that
+        environment variables such as HTTPS_PROXY select. The reason of a failure names that proxy.
         """
         try:
             proxy = proxy_to(request.url)

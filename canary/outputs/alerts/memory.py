@@ -1,7 +1,7 @@
 """What the notifier remembers beside its cursors, so that a changed configuration does not change what was sent.
 
-It is one note in the journal. Journals of earlier versions have none; their cursors are numbered by the order of the
-addresses in the configuration. This module is pure.
+It is one note in the journal. Journals of earlier versions have none; their cursors are numbered by the order
+of the addresses in the configuration. This module is pure.
 """
 
 from collections.abc import Collection, Sequence
@@ -86,7 +86,10 @@ class AlertMemory(Struct):
                 raise ValueError(f"two addresses of {destination} have the same cursor")
 
     def named(self, notice: Notification, present: NotificationOrigin) -> Notification:
-        """Return a notification with the names by which receivers know its subject. `present` has those for a new one."""
+        """Return a notification with the names by which receivers know its subject.
+
+        `present` has those for a new one.
+        """
         first = self.subjects.setdefault(
             notice.subject,
             RememberedSubject(fleet=present.fleet, agent=present.agent, installation=present.installation),
@@ -114,7 +117,8 @@ class AlertMemory(Struct):
     def assign(self, destination: str, addresses: Sequence[str]) -> list[int]:
         """Give each address of a destination the number of a cursor, and return the numbers of removed addresses.
 
-        An address keeps its number. A new one gets the lowest that is free, which may be that of a removed one.
+        An address keeps its number. A new one gets the lowest that is free, which may be that of a removed
+        one.
         """
         before = self.numbers.get(destination, {})
         numbers = {address: before[address] for address in addresses if address in before}

@@ -1,8 +1,8 @@
 """Builds the text of alerts.
 
-A notification describes the state of one subject: an incident, a fault of an agent, or a test. The modules of the
-destinations (`webhook.py`, `slack.py` and others) turn it into their message formats, which contain the same
-information. This module sends nothing.
+A notification describes the state of one subject: an incident, a fault of an agent, or a test. The modules of
+the destinations (`webhook.py`, `slack.py` and others) turn it into their message formats, which contain the
+same information. This module sends nothing.
 """
 
 import shlex
@@ -40,7 +40,9 @@ AlertEvent = IncidentChanged | Blind | ClockWrong
 """The events that cause notifications."""
 
 Stage = Literal["opened", "updated", "reminder", "acknowledged", "resolved"]
-"""Whether a notification is the first about its subject, a later one, a repetition for people, `canary ack`, or the last."""
+"""Whether a notification is the first about its subject, a later one, a repetition for people, `canary ack`,
+or the last.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +51,9 @@ class NotificationOrigin:
 
     fleet: str
     agent: str
-    """The regions of the agent's canaries, separated by commas, with the name of the agent if they have several: `eu (b)`."""
+    """The regions of the agent's canaries, separated by commas, with the name of the agent if they have
+    several: `eu (b)`.
+    """
     trace_view: str = ""
     """URL of a trace, with `{trace_id}` in it; empty: no links to traces."""
     runbook: str = ""
@@ -59,7 +63,10 @@ class NotificationOrigin:
     live_page: str = ""
     """URL of the agent's live page; empty: no link."""
     installation: str = ""
-    """`AgentStatus.id` of the agent. Two installations may have the same names, and must not have the same keys."""
+    """`AgentStatus.id` of the agent.
+
+    Two installations may have the same names, and must not have the same keys.
+    """
     regions: tuple[str, ...] = ()
     journal: str = ""
     """The absolute path of the agent's journal, for the command that shows a trace."""
@@ -101,14 +108,19 @@ class Notification:
     scope: tuple[str, ...] = ()
     """Where the failure is, as text: the best explanation for each fault."""
     reach: float | None = None
-    """Share of the messages since the onset that arrived in time; None if the failure is not about arrival."""
+    """Share of the messages since the onset that arrived in time; None if the failure is not about
+    arrival.
+    """
     is_down: bool = False
     """True if no client can connect to these shards."""
     summary: str
     description: str
     """All that follows the summary, as one line. For an incident, it has the same content as `lines`."""
     next_step: str = ""
-    """The part of `description` that advises the reader. A format with several lines begins a new one there."""
+    """The part of `description` that advises the reader.
+
+    A format with several lines begins a new one there.
+    """
     brief: Briefing | None = field(default=None, compare=False, repr=False)
     """What it shows of an incident. Change it and the two following fields with `showing`."""
     news: str = ""
@@ -129,7 +141,10 @@ class Notification:
     """The command that shows such a trace from the agent's journal, as text for people."""
     runbook: str = ""
     is_held: bool = False
-    """True if it must not be sent because of maintenance. If the incident still fails afterwards, another notification follows."""
+    """True if it must not be sent because of maintenance.
+
+    If the incident still fails afterwards, another notification follows.
+    """
     origin: NotificationOrigin
     incident: Incident | None = field(default=None, compare=False, repr=False)
     claim: Claim | None = field(default=None, compare=False, repr=False)
@@ -142,7 +157,10 @@ class Notification:
     is_start_refused: bool = False
     """As in `Blind`."""
     paged_parts: tuple[NotifiedPart, ...] = ()
-    """`parts` with the kinds of the last page, and with all shards since. They identify alerts that have labels for a key."""
+    """`parts` with the kinds of the last page, and with all shards since.
+
+    They identify alerts that have labels for a key.
+    """
 
     @property
     def escalations(self) -> int:
@@ -186,7 +204,10 @@ class Notification:
 
     @property
     def name(self) -> str:
-        """The id of this notification. A repetition has the same id, also after a restart, so that a receiver can ignore it."""
+        """The id of this notification.
+
+        A repetition has the same id, also after a restart, so that a receiver can ignore it.
+        """
         return f"{self.thread}/{self.at_wall!r}"
 
     @property
@@ -351,7 +372,8 @@ def with_incident(notice: Notification, merged: Incident, peers: Iterable[str]) 
 def minimal_notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notification:
     """Return a notification with only the kind and the shards of a failure, for an event on which `notification_of` fails.
 
-    Receivers get the same subject and labels as from the full one, so either one ends an alert that the other has opened.
+    Receivers get the same subject and labels as from the full one, so either one ends an alert that the other
+    has opened.
     """
     resolved_wall = None if resolved_wall_of(event) is None else event.at
     about: Literal["blind", "clock"] = "blind" if isinstance(event, Blind) else "clock"
@@ -405,7 +427,8 @@ def headline_of(notice: Notification, stage: Stage) -> str:
 
     It is `PAGE`, `WARNING`, `UPDATE`, `RECOVERING`, `STILL OPEN`, `RESOLVED` or `TEST`.
     An end that no test has shown is `CLOSED`.
-    Each message about a ticket contains `TICKET`, so that a filter finds them all. An update does not begin with it.
+    Each message about a ticket contains `TICKET`, so that a filter finds them all. An update does not begin
+    with it.
     """
     if notice.about == "test":
         return "TEST"

@@ -1,17 +1,18 @@
 """Sends alerts about incidents and about faults of the agent itself to the configured destinations, until each has accepted them.
 
 Each address of each destination has a cursor of its own in the journal. The cursor moves
-only past what the destination accepted or rejected for good. An outage, a restart or a kill -9 therefore delays
-alerts but loses none, and a destination that hangs delays no other. A destination that was down receives only the
-latest state of each incident. A notification is repeated only if the process is killed between its acceptance and the
-saving of the cursor; it then has the same id. `fleet/` decides which changes are messages, and which agent sends them.
+only past what the destination accepted or rejected for good. An outage, a restart or a kill -9 therefore
+delays alerts but loses none, and a destination that hangs delays no other. A destination that was down
+receives only the latest state of each incident. A notification is repeated only if the process is killed
+between its acceptance and the saving of the cursor; it then has the same id. `fleet/` decides which changes
+are messages, and which agent sends them.
 
-The journal's disk can fail during an incident. An event that does not appear in the journal in time is therefore sent
-from memory, and ignored if it appears there later.
+The journal's disk can fail during an incident. An event that does not appear in the journal in time is
+therefore sent from memory, and ignored if it appears there later.
 
-A bug loses no alert. Each task keeps its state in `_Notifier` and records a step as done only after it, so the task can
-start again at any point. A notification that cannot be worded is sent in a minimal form. One whose attempt ends in a bug is
-tried again later, and the others are sent meanwhile.
+A bug loses no alert. Each task keeps its state in `_Notifier` and records a step as done only after it, so
+the task can start again at any point. A notification that cannot be worded is sent in a minimal form. One
+whose attempt ends in a bug is tried again later, and the others are sent meanwhile.
 
 This runs in the agent's event loop, with a thread that uses the journal; it makes a few requests per minute.
 Messages never contain URLs or keys.
@@ -58,13 +59,19 @@ from canary.plan import Plan
 from canary.supervision import isolated, keep_running
 
 PART = "alerts"
-"""The name of the tasks that all destinations share, for the supervisor. Each destination is a part of its own."""
+"""The name of the tasks that all destinations share, for the supervisor.
+
+Each destination is a part of its own.
+"""
 
 ROWS_MAX = 100
 """Events read from the journal at once."""
 
 CURSOR_EVERY_S = 60.0
-"""How often the cursor is saved when it passes only events that cause no notification. Each save writes to the disk."""
+"""How often the cursor is saved when it passes only events that cause no notification.
+
+Each save writes to the disk.
+"""
 
 CURSOR_RETRY_S = 1.0
 """Pause before a cursor that the disk refused is saved again."""
@@ -95,15 +102,15 @@ async def alert_notifier(
 ) -> AsyncIterator[Callable[[Event], None]]:
     """Send notifications to all configured destinations while the `with` block runs.
 
-    Yields a function that must be called with each event of the agent, so that notifications are sent also if the disk fails.
-    After the block, notifications that are not yet accepted have `times.drain_s` left.
+    Yields a function that must be called with each event of the agent, so that notifications are sent also if
+    the disk fails. After the block, notifications that are not yet accepted have `times.drain_s` left.
 
     Args:
         journal: the journal from which the notifications are made. It need not exist yet.
         random: for the pauses between attempts.
-        say: gets a line for the operator when a destination refuses notifications, once for each reason, or accepts them again.
-        wall_offset_s: Unix time minus the agent's monotonic time.
-        has_collector: returns whether a collector receives traces at present. While it does not, notifications have a command
+        say: gets a line for the operator when a destination refuses notifications, once for each reason, or
+        accepts them again. wall_offset_s: Unix time minus the agent's monotonic time. has_collector: returns
+        whether a collector receives traces at present. While it does not, notifications have a command
             in place of links to traces.
         link: to the other agents of the fleet. The caller loads and runs it, and passes the events to it.
         standing: the keys of a scheduled run. The caller passes the events to it.
@@ -169,7 +176,7 @@ def _receivers(alerts: Alerts, around: Surroundings) -> list[Receiver]:
     return [kinds[destination.kind](destination, around) for destination in alerts.destinations]
 
 
-# --- from the journal to the destinations ----------------------------------------------------------------------------
+# --- from the journal to the destinations -------------------------------------------------------------------
 
 
 @dataclass
@@ -207,7 +214,8 @@ class _Notifier:
             for index, address in enumerate(addresses.values()):
                 cursor, position = cursors[index]
                 events = await self._blocking(stored.last_events, position, receiver.refresh().resolved_for_s)
-                # The memory lacks a subject only if an earlier version has sent it, whose keys have no installation.
+                # The memory lacks a subject only if an earlier version has sent it, whose keys have no
+                # installation.
                 earlier = replace(self._origin, installation="")
                 sent = [self._memory.named(notice, earlier) for notice in map(self._notice, events) if notice]
                 name = numbered(destination.name, index + 1)
@@ -302,7 +310,8 @@ class _Notifier:
         self._link.agent_faults = {one.subject: one for one in notices if not one.incident and not one.over}
 
     def _notice(self, event: object) -> Notification | None:
-        # Returns None if not even the minimal notification can be made, or if maintenance has hidden the whole incident.
+        # Returns None if not even the minimal notification can be made, or if maintenance has hidden the
+        # whole incident.
         assert isinstance(event, NOTIFIED)
         if isinstance(event, IncidentChanged) and event.incident.alerted_wall is None:
             return None
@@ -359,7 +368,10 @@ class _Notifier:
                 await unsaved.wait()
 
     async def save(self) -> bool:
-        """Store the progress of the recipients. Return False if the disk refused; the journal's writer reports that."""
+        """Store the progress of the recipients.
+
+        Return False if the disk refused; the journal's writer reports that.
+        """
         # A cursor must not pass a withheld failure that the stored memory lacks. That would count as sent.
         progress = [(one, one.queue.cursor, one.given_up) for one in self.recipients]
         all_saved = await self._blocking(self._stored.save_memory, deepcopy(self._memory))

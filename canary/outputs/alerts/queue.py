@@ -1,9 +1,9 @@
 """Decides which notification a destination gets next, and when.
 
-Each destination has a queue. It keeps only the latest state of each subject (an incident, or the agent being blind).
-It does not decide whether people get a message; `canary.outputs.news` does. A state that reads like the last
-one only loses its turn: it replaces that one, and goes to those rules, or to Alertmanager, at its refresh.
-This module is pure: it reads no journal and no clock, and sends nothing.
+Each destination has a queue. It keeps only the latest state of each subject (an incident, or the agent being
+blind). It does not decide whether people get a message; `canary.outputs.news` does. A state that reads like
+the last one only loses its turn: it replaces that one, and goes to those rules, or to Alertmanager, at its
+refresh. This module is pure: it reads no journal and no clock, and sends nothing.
 """
 
 import math
@@ -30,7 +30,9 @@ class DueNotification:
     position: int
     """Position in the journal of the event that it is about, or a lower one if it is not yet written."""
     beside: tuple[Notification, ...] = ()
-    """The latest notifications about other failures that are not over, as far as this destination got them."""
+    """The latest notifications about other failures that are not over, as far as this destination got
+    them.
+    """
     is_refresh: bool = False
     """True if the destination has already got this notification."""
     key: str = ""
@@ -78,16 +80,21 @@ class _Previous:
     replaced: Notification | None = None
     """The notification before this one."""
     ended_until: float = math.inf
-    """Until when to repeat what this notification ended: its subject, or alerts of the one that it replaced."""
+    """Until when to repeat what this notification ended: its subject, or alerts of the one that it
+    replaced.
+    """
 
 
 class NotificationQueue:
-    """The queue of notifications for one destination. A new notification replaces an older one about the same failure.
+    """The queue of notifications for one destination.
+
+    A new notification replaces an older one about the same failure.
 
     Args:
         read: the position in the journal up to which the destination has accepted everything.
         open_notices: the notifications that were not resolved at that position.
-        refresh_s: the destination gets unresolved notifications again after this time, and resolved ones too for
+        refresh_s: the destination gets unresolved notifications again after this time, and resolved ones too
+        for
             `resolved_for_s`.
         update_s: the shortest time between two updates about one subject.
     """
@@ -215,7 +222,8 @@ class NotificationQueue:
     def settle(self, letter: DueNotification, now: float) -> None:
         """Remove a result of `next_due` from the queue, because the destination has accepted it or refused it for good.
 
-        The next update about the same failure is sent `update_s` later at the earliest. `now` is on trio's clock.
+        The next update about the same failure is sent `update_s` later at the earliest. `now` is on trio's
+        clock.
         """
         subject = letter.notice.subject
         waiting, previous = self._waiting.pop(subject, None), self._sent.pop(subject, None)

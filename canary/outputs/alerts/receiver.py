@@ -55,7 +55,9 @@ class ReceiverNeeds:
     acknowledgements: bool = False
     """It gets the stage `acknowledged`."""
     common_suffix: str = ""
-    """If a key can be used again after its end: a dot and a digest of the account, with which its keys end."""
+    """If a key can be used again after its end: a dot and a digest of the account, with which its keys
+    end.
+    """
     standing_keys: bool = False
     """It ignores the end of a key that is not open, so scheduled runs can use those of `standing.py`."""
 
@@ -71,11 +73,17 @@ class Receiver(ABC):
     keys: ClassVar[Mapping[str, str]]
     """Each key that `read` accepts -> its text in the reference, with the default if it has one."""
     events: ClassVar[tuple[type, ...]] = ()
-    """The types of the agent's events that `observe` needs. For most successes, `observe_success` is called instead."""
+    """The types of the agent's events that `observe` needs.
+
+    For most successes, `observe_success` is called instead.
+    """
     is_notified: ClassVar[bool] = True
     """False if `send` gets only test alerts."""
     is_paced: ClassVar[bool] = True
-    """False if it gets every state from every agent, and decides itself what people read. See `fleet/messages.py`."""
+    """False if it gets every state from every agent, and decides itself what people read.
+
+    See `fleet/messages.py`.
+    """
 
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         self.destination = destination
@@ -98,7 +106,8 @@ class Receiver(ABC):
     def addresses(self) -> dict[str, Secret]:
         """Return the addresses that get every notification, each under a key that identifies it across reloads.
 
-        The only URL of a destination has an empty key, so that a renewed URL continues where the old one stopped.
+        The only URL of a destination has an empty key, so that a renewed URL continues where the old one
+        stopped.
         """
         return {"": self.destination.urls[0]}
 
@@ -110,18 +119,27 @@ class Receiver(ABC):
         return ReceiverNeeds()
 
     def identity(self, address: Secret) -> str:
-        """Return a text that is equal for two agents only if their messages reach the same readers. It may be secret."""
+        """Return a text that is equal for two agents only if their messages reach the same readers.
+
+        It may be secret.
+        """
         return on_this_host(address.reveal())
 
     def digest(self, address: Secret) -> str:
-        """Return the name by which peers recognise an address. The status shows it, so it is too short to reveal a secret."""
+        """Return the name by which peers recognise an address.
+
+        The status shows it, so it is too short to reveal a secret.
+        """
         identity = f"{self.destination.kind} {self.identity(address)}"
         if self.needs(address).keys:
             identity += " with keys"  # the log of a released version has none, so that agent must not send for this one
         return blake2b(identity.encode(errors="replace"), digest_size=6).hexdigest()
 
     def observe(self, event: Any) -> None:  # noqa: B027 - optional
-        """Take an event of the agent, unless `events` is empty. It may be of another type than those listed there."""
+        """Take an event of the agent, unless `events` is empty.
+
+        It may be of another type than those listed there.
+        """
 
     def observe_success(self, at: float) -> None:  # noqa: B027 - optional
         """Take the monotonic time of deliveries that went well, in place of their events: see `FailureHandler`."""
@@ -136,7 +154,10 @@ def on_this_host(url: str) -> str:
 
 
 def secret_keys(key: str, what: str) -> dict[str, str]:
-    """Return the reference of the two keys that name a secret. `what` ends the sentence "The file that contains"."""
+    """Return the reference of the two keys that name a secret.
+
+    `what` ends the sentence "The file that contains".
+    """
     return {
         f"{key}_env": f"The environment variable that contains {what}.",
         f"{key}_file": f"The file that contains {what}.",

@@ -35,7 +35,8 @@ from canary.supervision import RESTART_MAX_S, isolated
 class Recipient:
     """One address, with its queue. `name` is for the operator, and `cursor_name` for the journal.
 
-    `saved` is the position of that cursor, and `sent` are the notifications that an earlier run has left open there.
+    `saved` is the position of that cursor, and `sent` are the notifications that an earlier run has left open
+    there.
     """
 
     def __init__(
@@ -246,7 +247,8 @@ class Recipient:
         return await self.receiver.send(self.address, due if has_collector else due.without_links())
 
     async def _is_renewed(self, gone: str, stopping: trio.Event) -> bool:
-        # Waits until the file of the URL contains another one than `gone`. Returns False when `stopping` is set first.
+        # Waits until the file of the URL contains another one than `gone`. Returns False when `stopping` is
+        # set first.
         while self.address.reveal() == gone:
             with trio.move_on_after(RETRY_MAX_S):
                 await stopping.wait()

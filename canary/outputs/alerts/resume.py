@@ -1,7 +1,7 @@
-"""Reads and writes what the notifier keeps in the journal, so that each address continues after a start. Everything here blocks.
+"""Reads and writes what the notifier keeps in the journal, so that each address continues after a start.
 
-Nothing that the journal contains keeps the notifier from starting. What cannot be read is set aside, and the notifier
-continues as if it had not been stored.
+Everything here blocks. Nothing that the journal contains keeps the notifier from starting. What cannot be
+read is set aside, and the notifier continues as if it had not been stored.
 """
 
 import sqlite3
@@ -56,10 +56,11 @@ class StoredAlerts:
         )
 
     def start_cursors(self, destination: Destination, addresses: Sequence[str]) -> list[tuple[str, int]]:
-        """Return the name and the position of the cursor of each address. `addresses` are the keys of the addresses.
+        """Return the name and the position of the cursor of each address.
 
-        A new address begins before the incidents that are open now, and gets nothing about earlier ones. If the disk
-        refuses a write, the notifier creates the cursor later.
+        `addresses` are the keys of the addresses. A new address begins before the incidents that are open
+        now, and gets nothing about earlier ones. If the disk refuses a write, the notifier creates the cursor
+        later.
         """
         name = destination.name
         keys = [_digest(destination.kind, address) for address in addresses]
@@ -113,7 +114,10 @@ class StoredAlerts:
                 position = rows[0].position if rows else newest
 
     def save_memory(self, copy: AlertMemory) -> bool:
-        """Store a copy of `memory`. Return False if the disk has refused it, so that only the reserve has it."""
+        """Store a copy of `memory`.
+
+        Return False if the disk has refused it, so that only the reserve has it.
+        """
         unsaved = b""
         if copy != self._saved_memory or self._reserve.content:
             try:
@@ -150,7 +154,8 @@ class StoredAlerts:
             return self.follower.cursor(cursor) or first
 
     def _replace_cursor(self, cursor: str, position: int) -> int:
-        # A stored cursor never moves back. One is kept if the journal shows no event, as after the last one was pruned.
+        # A stored cursor never moves back. One is kept if the journal shows no event, as after the last one
+        # was pruned.
         if self.newest:
             with suppress(JournalError):
                 self.follower.remove_cursor(cursor)
@@ -185,7 +190,8 @@ def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:
 
 
 def _digest(kind: str, address: str) -> str:
-    # An address may be a secret. The kind is included because a destination whose kind was changed has received nothing.
+    # An address may be a secret. The kind is included because a destination whose kind was changed has
+    # received nothing.
     return blake2b(f"{kind} {address}".encode(), digest_size=8).hexdigest()
 
 

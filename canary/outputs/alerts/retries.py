@@ -9,8 +9,8 @@ from canary.outputs.alerts.attempt import AttemptResult
 RETRY_FIRST_S, RETRY_MAX_S = 1.0, 60.0
 """First and longest pause after a failed request.
 
-There is no last attempt. Standard Webhooks recommends attempts over several days, with pauses that grow to a day; a page
-must arrive sooner once its destination is back, and one request a minute is no load.
+There is no last attempt. Standard Webhooks recommends attempts over several days, with pauses that grow to a
+day; a page must arrive sooner once its destination is back, and one request a minute is no load.
 """
 
 RETRY_ASKED_MAX_S = 600.0
@@ -20,8 +20,8 @@ RETRY_ASKED_MAX_S = 600.0
 class Retries:
     """Counts failed attempts to send notifications to one destination, and decides how long to wait before the next one.
 
-    `say` is called with a line of text when the destination starts to fail, fails for another reason, or works again.
-    `first_s` is the first pause.
+    `say` is called with a line of text when the destination starts to fail, fails for another reason, or
+    works again. `first_s` is the first pause.
     """
 
     def __init__(

@@ -1,12 +1,14 @@
 """Decides when an agent may post the end of an alert that other agents can keep open in Alertmanager.
 
-Agents that see one failure post the same alert. Alertmanager believes the latest post, so an end that one agent posts ends the
-alert for all, and the next post of another agent begins it again. Alertmanager notifies of both changes. So an agent that has
-other agents beside it posts no end. It only stops repeating the alert, which expires some minutes after the last agent has
-stopped. This also holds if an agent dies, restarts, or cannot reach Alertmanager for a while.
+Agents that see one failure post the same alert. Alertmanager believes the latest post, so an end that one
+agent posts ends the alert for all, and the next post of another agent begins it again. Alertmanager notifies
+of both changes. So an agent that has other agents beside it posts no end. It only stops repeating the alert,
+which expires some minutes after the last agent has stopped. This also holds if an agent dies, restarts, or
+cannot reach Alertmanager for a while.
 
-One case needs the end: an Alertmanager that was restarted has lost its alerts, but remembers of which it has notified. It would
-never report their end. So the agent asks for the open alerts, and posts the end if the alert is not among them.
+One case needs the end: an Alertmanager that was restarted has lost its alerts, but remembers of which it has
+notified. It would never report their end. So the agent asks for the open alerts, and posts the end if the
+alert is not among them.
 """
 
 import math
@@ -17,7 +19,8 @@ import msgspec
 MISSING_S = 75.0
 """How long an alert must be missing in Alertmanager before its end is posted.
 
-It is longer than the interval at which agents repeat open alerts, so an agent that still sees the failure has posted it again.
+It is longer than the interval at which agents repeat open alerts, so an agent that still sees the failure has
+posted it again.
 """
 
 REMEMBERED_S = 4 * MISSING_S
@@ -49,7 +52,10 @@ class SharedAlerts:
         self._answers: list[tuple[float, Collection[Labels] | None]] = []
 
     def note(self, found: Collection[Labels] | None, now: float) -> None:
-        """Record the labels of all open alerts, or None if the server did not name them. `now` is on trio's clock."""
+        """Record the labels of all open alerts, or None if the server did not name them.
+
+        `now` is on trio's clock.
+        """
         recent = [answer for answer in self._answers if answer[0] > now - REMEMBERED_S]
         self._answers = [*recent, (now, found)]
 

@@ -10,10 +10,15 @@ POLL_S = 0.5
 """Pause between two reads of the journal. A read takes a thread 0.1 ms."""
 
 DRAIN_S = 5.0
-"""How long the end of the agent waits for notifications that are not yet accepted. The rest remains in the journal."""
+"""How long the end of the agent waits for notifications that are not yet accepted.
+
+The rest remains in the journal.
+"""
 
 REFRESH_S = 60.0
-"""How often Alertmanager gets an alert again: the default of Prometheus' flag `--rules.alert.resend-delay`."""
+"""How often Alertmanager gets an alert again: the default of Prometheus' flag
+`--rules.alert.resend-delay`.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,8 @@
 """Finds the notifications whose events the journal does not store in time, so that alerts do not depend on the disk.
 
-The agent passes each event to the journal and to `UnwrittenNotifications`. Normally the notifier reads the event back
-from the journal within a second. If the disk is full or hangs, it takes the event from here instead. This module is pure.
+The agent passes each event to the journal and to `UnwrittenNotifications`. Normally the notifier reads the
+event back from the journal within a second. If the disk is full or hangs, it takes the event from here
+instead. This module is pure.
 """
 
 from canary.outputs.alerts.notifications import Notification
@@ -10,7 +11,9 @@ UNWRITTEN_S = 2.0
 """How long the notifier waits for an event to appear in the journal. A healthy disk needs milliseconds."""
 
 REMEMBERED_MAX = 10_000
-"""Notifications that are remembered until they appear in the journal, about 2 MB: days of incidents on a broken disk."""
+"""Notifications that are remembered until they appear in the journal, about 2 MB: days of incidents on a
+broken disk.
+"""
 
 _Identity = tuple[str, float, str, tuple[str, ...], bool]
 
@@ -20,12 +23,17 @@ class UnwrittenNotifications:
 
     def __init__(self) -> None:
         self._waiting: dict[_Identity, tuple[Notification, float]] = {}
-        """The notifications that may still appear in the journal in time, each with the time at which it was added."""
+        """The notifications that may still appear in the journal in time, each with the time at which it was
+        added.
+        """
         self._taken: dict[_Identity, None] = {}
         """The notifications that were sent without the journal, oldest first."""
 
     def add(self, notice: Notification, now: float) -> None:
-        """Keep a notification in memory, in case the journal cannot store its event. `now` is on trio's clock."""
+        """Keep a notification in memory, in case the journal cannot store its event.
+
+        `now` is on trio's clock.
+        """
         self._waiting[_identity(notice)] = notice, now
 
     def overdue(self, now: float) -> list[Notification]:
@@ -45,8 +53,8 @@ class UnwrittenNotifications:
     def was_taken(self, notice: Notification) -> bool:
         """Return True if `take_overdue` has already returned this notification, so that it is not sent a second time.
 
-        Call this when its event appears in the journal. The result is also True for an event of an earlier run that the journal
-        stores only now, if a later state of its subject was sent from memory.
+        Call this when its event appears in the journal. The result is also True for an event of an earlier
+        run that the journal stores only now, if a later state of its subject was sent from memory.
         """
         identity = _identity(notice)
         if self._waiting.pop(identity, None) is not None:

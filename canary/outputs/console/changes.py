@@ -1,7 +1,8 @@
 """Writes the changes of an agent's state as lines of JSON, for a log that is collected and kept.
 
-The lines have the form of `canary.outputs.log.lines.json_line`. There is none for a single heartbeat or delivery, so a healthy
-fleet writes nothing. A probe has one if it failed, or if it is the first to find its function switched off.
+The lines have the form of `canary.outputs.log.lines.json_line`. There is none for a single heartbeat or
+delivery, so a healthy fleet writes nothing. A probe has one if it failed, or if it is the first to find its
+function switched off.
 """
 
 from collections.abc import AsyncIterable, Callable
@@ -14,13 +15,18 @@ from canary.outputs.log.sessions import KnownSessions
 from canary.supervision import isolated
 
 CHANGES: tuple[type[Event], ...] = (*(kind for kind in get_args(Transition) if kind is not Skipped), Probed)
-"""The types of the events that can be a change: probes, and those that the journal keeps and that concern no single heartbeat."""
+"""The types of the events that can be a change: probes, and those that the journal keeps and that concern no
+single heartbeat.
+"""
 
 
 async def write_changes(
     events: AsyncIterable[Event], write: Callable[[str], object], wall_offset_s: float
 ) -> None:
-    """Call `write` with a line for each change until `events` ends. `wall_offset_s` is Unix time minus the agent's monotonic time."""
+    """Call `write` with a line for each change until `events` ends.
+
+    `wall_offset_s` is Unix time minus the agent's monotonic time.
+    """
     changes = _ChangeFilter()
     async for event in events:
         with isolated(LOG_PART, fatal=(OSError,)):

@@ -44,13 +44,17 @@ class CheckHistory:
 
     @property
     def health(self) -> Health | None:
-        """The worst result of all checks in this history, such as `Health.FAILING`. None if no check is complete."""
+        """The worst result of all checks in this history, such as `Health.FAILING`.
+
+        None if no check is complete.
+        """
         return max(self.counts, key=HEALTH_BEST_FIRST.index, default=None)
 
     def text(self) -> str:
         """Return all results as a sentence, such as `12 checks since 11:28:03 UTC: 11 healthy, 1 failing.`.
 
-        If a check was not healthy, a second sentence has the time and the diagnosis of the last one with the worst result.
+        If a check was not healthy, a second sentence has the time and the diagnosis of the last one with the
+        worst result.
         """
         if self._worst is None:
             return "No check is complete."

@@ -158,8 +158,8 @@ def _call_outcome(decision: Decision, calls: ComparedCalls) -> CaseOutcome | Non
 def progress_text(coverage: tuple[Coverage, ...]) -> str:
     """Return one line about the first item of `coverage`, which needs the most further messages.
 
-    Example: `v2 -> v1, other node: 12 messages clean, 0 missed, 48 more clean ones needed`. A node with the build `v2` accepted
-    these messages, and another node with `v1` delivered them.
+    Example: `v2 -> v1, other node: 12 messages clean, 0 missed, 48 more clean ones
+    needed`. A node with the build `v2` accepted these messages, and another node with `v1` delivered them.
     """
     if not coverage:
         return "no heartbeat has passed the candidate yet"
@@ -169,8 +169,8 @@ def progress_text(coverage: tuple[Coverage, ...]) -> str:
 def junit(decision: Decision, took_s: float) -> str:
     """Return the result of `canary gate` as JUnit XML.
 
-    The suite has one test case for the decision, and one for each path, such as from the candidate to the baseline. Cases for
-    the latency, for each kind of call and for each function follow.
+    The suite has one test case for the decision, and one for each path, such as from the candidate to the
+    baseline. Cases for the latency, for each kind of call and for each function follow.
     """
     cases = [
         _decision_case(decision),
@@ -244,13 +244,17 @@ def _latency_lines(decision: Decision) -> Iterator[str]:
         stratum_text(coverage.stratum): coverage.latency for coverage in decision.strata if coverage.latency
     }
     if not compared:
-        yield "latency not compared: that needs deliveries on the candidate and on another build of the same shard"
+        yield (
+            "latency not compared: that needs deliveries on the candidate and on another build of "
+            "the same shard"
+        )
         return
     for path, latency in compared.items():
         yield f"latency {path}: {_latency_text(latency)}"
     yield (
-        f"latency tolerance {decision.latency_tolerance_ms:g} ms: {SLOW_TOLERATED:.0%} of the deliveries may be slower than the baseline by more, "
-        f"{SLOW_EXCLUDED:.0%} may not; error rate at most 1 in {BOUND:.0f}"
+        f"latency tolerance {decision.latency_tolerance_ms:g} ms: {SLOW_TOLERATED:.0%} of the deliveries "
+        f"may be slower than the baseline by more, {SLOW_EXCLUDED:.0%} may not; "
+        f"error rate at most 1 in {BOUND:.0f}"
     )
 
 

@@ -184,10 +184,13 @@ def limit_text(latency: MeasuredLatency) -> str:
     name = f"p{latency.percentile} on {latency.shard}"
     if latency.latency_ms is None:
         return (
-            f"{name} is unknown: it needs {latency.deliveries_min} deliveries after the first heartbeat of each sender, "
-            f"and there were {latency.deliveries}."
+            f"{name} is unknown: it needs {latency.deliveries_min} deliveries after the first heartbeat of "
+            f"each sender, and there were {latency.deliveries}."
         )
-    return f"{name} is {latency.latency_ms:g} ms; the limit is {latency.limit_ms:g} ms ({latency.deliveries} deliveries)."
+    return (
+        f"{name} is {latency.latency_ms:g} ms; the limit is {latency.limit_ms:g} ms "
+        f"({latency.deliveries} deliveries)."
+    )
 
 
 def _slowdown_text(slowdown: Slowdown) -> str:

@@ -42,7 +42,8 @@ def function_lines(
 ) -> Iterator[Text]:
     """Yield, for each shard, a row for each function that fails, gravest first, and then the names of the others.
 
-    No line is longer than `width`. With `rows_max`, further rows are only counted, and each list of names takes one line.
+    No line is longer than `width`. With `rows_max`, further rows are only counted, and each list of names
+    takes one line.
     """
     for table in _joined(function_tables(functions)):
         for line in _lines(table, width, rows_max):
@@ -101,7 +102,10 @@ def _failing_lines(table: FunctionTable, shown: Sequence[FunctionStatus], width:
 
 
 def _row(status: FunctionStatus, label_width: int, cell_widths: dict[str, int]) -> Text:
-    """Draw a function that fails. Without `cell_widths` the nodes do not fit side by side, so only those that fail are named."""
+    """Draw a function that fails.
+
+    Without `cell_widths` the nodes do not fit side by side, so only those that fail are named.
+    """
     line = Text(f"! {one_line(status.function)}".ljust(label_width - _STATE_WIDTH + 1))
     line.append(status.shown_state.upper(), STYLES[status.shown_state])
     line.pad_right(label_width - len(line))

@@ -37,9 +37,10 @@ async def show_live(
 ) -> None:
     """Pass each event to `observe`, and redraw the terminal until `events` ends.
 
-    `picture` returns what to draw, given the numbers of columns and lines. With `transient`, the last picture is removed. A
-    thread writes to the terminal, so a terminal that accepts no output (Ctrl-S, a slow line) does not delay the caller.
-    A bug costs one event or one picture. The OSError of a closed terminal propagates.
+    `picture` returns what to draw, given the numbers of columns and lines. With `transient`, the last picture
+    is removed. A thread writes to the terminal, so a terminal that accepts no output (Ctrl-S, a slow line)
+    does not delay the caller. A bug costs one event or one picture. The OSError of a closed terminal
+    propagates.
     """
     live = Live(console=console, auto_refresh=False, vertical_overflow="crop", transient=transient)
     drawing = _Drawing(picture, live, console.size)
@@ -95,7 +96,8 @@ class _Drawing:
         began_s = thread_time()
         console = self.live.console
         if console.size != self.size:
-            # A terminal that is resized wraps the last picture anew, so its lines can no longer be found and replaced.
+            # A terminal that is resized wraps the last picture anew, so its lines can no longer be found and
+            # replaced.
             self.size = console.size
             console.clear()
         self.live.update(drawn, refresh=True)

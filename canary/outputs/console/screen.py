@@ -1,7 +1,7 @@
 """Draws the live screen: the overall state, the delivery matrices, latencies, open incidents, and the latest log entries.
 
-`ScreenState` collects the events, `render` draws a state at a given size, and `run_screen` does both until the events end.
-A word or a mark repeats what each colour means.
+`ScreenState` collects the events, `render` draws a state at a given size, and `run_screen` does both until
+the events end. A word or a mark repeats what each colour means.
 """
 
 import math
@@ -83,8 +83,9 @@ FEED_MAX = 40
 FEED_MIN = 3
 """Log entries for which a low terminal makes room by showing less detail above them."""
 TREND_LAG_S = 4.0
-"""A bar is drawn this many seconds after the end of its time. Before, a missing heartbeat may not be overdue yet (`pause_allowance`), and
-the availability would look better than it is."""
+"""A bar is drawn this many seconds after the end of its time. Before, a missing heartbeat may not be overdue
+yet (`pause_allowance`), and the availability would look better than it is.
+"""
 TREND_MAX, TREND_MIN = 60, 4
 """The most and the fewest bars of a trend. A terminal that is too narrow for the fewest gets no trends."""
 INCIDENTS_MAX = 3
@@ -97,13 +98,19 @@ FEW_ROWS = 4
 
 @dataclass(slots=True)
 class ScreenState(LiveState):
-    """The data that the live screen of `canary run` shows. Pass every event of the agent to `observe`, in order."""
+    """The data that the live screen of `canary run` shows.
+
+    Pass every event of the agent to `observe`, in order.
+    """
 
     feed: deque[LogEntry] = field(default_factory=lambda: deque(maxlen=FEED_MAX))
     trace_command: str = "canary trace"
     """The command that shows a trace if there is no URL. The id of a heartbeat follows it."""
     has_collector: Callable[[], bool] = lambda: True
-    """Returns whether the collector accepts traces at present. While it does not, the screen shows no URL of a trace."""
+    """Returns whether the collector accepts traces at present.
+
+    While it does not, the screen shows no URL of a trace.
+    """
     steps: Collection[LogEntry] = ()
     """Log entries from outside the agent, which are shown among its own, such as the steps of a rehearsal."""
     page: Callable[[], str] = str
@@ -124,7 +131,7 @@ class ScreenState(LiveState):
             self.feed.extend(self._log.observe(event))
 
 
-# --- drawing -------------------------------------------------------------------------------------------------------
+# --- drawing ------------------------------------------------------------------------------------------------
 
 _STATE_STYLES = STYLES | {BLIND: "bold white on red"}
 _Cells = dict[MatrixPlace, CellReading]
@@ -187,7 +194,8 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
         line.plain = same_line(line.plain)  # names of nodes and builds come from the shard
         line.no_wrap, line.overflow = True, "ellipsis"
         line.truncate(width, overflow="ellipsis")
-    # The terminal prints `^C` behind the last line. If that were wrapped, the next picture would begin a line too low.
+    # The terminal prints `^C` behind the last line. If that were wrapped, the next picture would begin a line
+    # too low.
     lines[-1].truncate(max(1, width - len("^C")), overflow="ellipsis")
     return Group(*lines)
 
@@ -356,7 +364,10 @@ def _shard_title(state: ScreenState, shard: str, word: str) -> Text:
 
 
 def _trends(state: ScreenState, shard: str, width: int) -> Iterator[Text]:
-    """Yield a line of bars for the availability and the mean latency of each ten seconds, if any fit. The latest are at the right."""
+    """Yield a line of bars for the availability and the mean latency of each ten seconds, if any fit.
+
+    The latest are at the right.
+    """
     if shard not in state.reach_trends:
         return
     same_region = state.latency_trends.get((shard, True))
@@ -449,7 +460,7 @@ def _milliseconds(seconds: float) -> str:
     return f"{value_ms:.1f}" if value_ms < 10 else f"{value_ms:.0f}"
 
 
-# --- the output ----------------------------------------------------------------------------------------------------
+# --- the output ---------------------------------------------------------------------------------------------
 
 
 async def run_screen(
@@ -472,10 +483,11 @@ async def run_screen(
         wall_offset_s: Unix time minus the agent's monotonic time.
         trace_view: URL of the page that shows a trace, with `{trace_id}` in place of the id.
         trace_command: the command that shows a trace if there is no URL. The id of a heartbeat follows it.
-        steps: log entries that the agent did not write, such as the steps of a rehearsal. They are shown among its own. Entries
+        steps: log entries that the agent did not write, such as the steps of a rehearsal. They are shown
+        among its own. Entries
             may be added while the screen runs.
-        has_collector: returns whether the collector accepts traces at present. While it does not, no URL is shown.
-        probes: the functions that the agent probes.
+        has_collector: returns whether the collector accepts traces at present. While it does not, no URL is
+        shown. probes: the functions that the agent probes.
         page, alert_id, has_one_account: as in `ScreenState`.
     """
     state = ScreenState(

@@ -1,6 +1,7 @@
 """Writes the result of a spot check as tables, sentences and JUnit: the output of `canary check`.
 
-`canary/judge/spotcheck/` decides the result, and `diagnosis.py` explains it. This module writes neither to a terminal nor to a file.
+`canary/judge/spotcheck/` decides the result, and `diagnosis.py` explains it. This module writes neither to a
+terminal nor to a file.
 """
 
 from collections import Counter
@@ -80,7 +81,10 @@ class ExampleTrace(msgspec.Struct, frozen=True):
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """The result of the command `canary check` in words and numbers. `canary check --json` prints these fields."""
+    """The result of the command `canary check` in words and numbers.
+
+    `canary check --json` prints these fields.
+    """
 
     health: Health
     diagnosis: str
@@ -93,8 +97,9 @@ class Summary(msgspec.Struct, frozen=True):
     """The number of deliveries: a heartbeat counts once for each receiver."""
     delivered: int
     judged: int
-    """Deliveries that arrived in time or failed. The others say nothing about the shard, for example because the receiver
-    had no session."""
+    """Deliveries that arrived in time or failed. The others say nothing about the shard, for example because
+    the receiver had no session.
+    """
     failures: dict[str, int]
     """How often each kind of failure occurred: in deliveries, look-ups, leaks and answers to sends."""
     cells: list[SpotCheckCell]
@@ -105,7 +110,10 @@ class Summary(msgspec.Struct, frozen=True):
     latencies: list[MeasuredLatency] = []
     """The latency of each shard for each limit that the user has set, such as `--max-p95`."""
     interrupted: bool = False
-    """True if Ctrl-C or SIGTERM ended the check. The other fields then contain what was known at that time."""
+    """True if Ctrl-C or SIGTERM ended the check.
+
+    The other fields then contain what was known at that time.
+    """
     availability: float | None = None
     """The share of the due deliveries that arrived in time, from 0 to 1. None if none was due and watched."""
     deliveries: Availability = Availability()
@@ -183,7 +191,10 @@ def _advice(result: SpotCheckResult, shards: Sequence[Shard]) -> Iterator[str]:
         heartbeats = [closed.heartbeat for closed in result.closed if closed.heartbeat.shard == shard.name]
         used = {heartbeat.shape.channel for heartbeat in heartbeats}
         if shard.channel_count > 2 and 0 < len(used) < shard.channel_count:
-            yield f"{shard.name}: the check used only {len(used)} of {shard.channel_count} channels; more --heartbeats reach the others."
+            yield (
+                f"{shard.name}: the check used only {len(used)} of {shard.channel_count} channels; "
+                "more --heartbeats reach the others."
+            )
         if shard.driver.setup and result.text_health is Health.FAILING:
             yield f"{shard.name}: If it has never worked, check its setup. {shard.driver.setup}"
         if (guide := shard.driver.guide) is not None:
@@ -223,14 +234,14 @@ def _example(heartbeat: HeartbeatId, follow_up: FollowUp) -> ExampleTrace:
     return ExampleTrace(heartbeat, trace_id(heartbeat), url)
 
 
-# --- for CI --------------------------------------------------------------------------------------------------------
+# --- for CI -------------------------------------------------------------------------------------------------
 
 
 def junit(summary: Summary, took_s: float) -> str:
     """Return the result of `canary check` as JUnit XML.
 
-    The suite has one test case for the overall result, one for each pair of nodes between which heartbeats were sent, one
-    for each canary that could not connect, and one for each function on each node.
+    The suite has one test case for the overall result, one for each pair of nodes between which heartbeats
+    were sent, one for each canary that could not connect, and one for each function on each node.
     """
     warned = [Case("canary.check.warnings", text, CaseOutcome.SKIPPED) for text in summary.warnings]
     overall = replace(_diagnosis_case(summary), output=_availability_text(summary))
@@ -286,7 +297,7 @@ def _unhealthy(summary: Summary) -> CaseOutcome:
     return CaseOutcome.FAILURE if has_failed else CaseOutcome.ERROR
 
 
-# --- for a person --------------------------------------------------------------------------------------------------
+# --- for a person -------------------------------------------------------------------------------------------
 
 
 HEALTH_STYLES = {

@@ -1,6 +1,7 @@
 """A console that shows text from outside as text, and tables and texts that fit a narrow terminal.
 
-Error messages and the names of nodes come from the chat servers, so they may contain Rich markup or escape sequences.
+Error messages and the names of nodes come from the chat servers, so they may contain Rich markup or escape
+sequences.
 """
 
 import re
@@ -19,8 +20,8 @@ from rich.text import Text
 class TextConsole(Console):
     """A Rich console that prints text exactly as it is, but without control characters, in tables and in `Text` too.
 
-    It interprets neither markup (`[red]`) nor emoji codes (`:bird:`): use `Text` and styles instead. Colours and cursor
-    movements of Rich itself are kept.
+    It interprets neither markup (`[red]`) nor emoji codes (`:bird:`): use `Text` and styles instead. Colours
+    and cursor movements of Rich itself are kept.
     """
 
     def __init__(

@@ -44,13 +44,18 @@ SHARE_STEP = 0.05
 
 @dataclass
 class BriefLog(LogBuilder):
-    """A log with few entries, whose times never decrease. An entry about sessions or calls comes a few seconds after its events."""
+    """A log with few entries, whose times never decrease.
+
+    An entry about sessions or calls comes a few seconds after its events.
+    """
 
     restart_s: float = 10.0
     """Canaries that have no session for longer are reported as absent."""
     _restarts: Restarts = field(init=False)
     _vacated: set[str] = field(default_factory=set)
-    """The nodes whose restart is logged, and which no canary has used since: a load balancer has chosen others."""
+    """The nodes whose restart is logged, and which no canary has used since: a load balancer has chosen
+    others.
+    """
     _reviewed_at: float = -inf
     _latest_at: float = -inf
     _written_wall: float = -inf

@@ -1,7 +1,7 @@
 """Selects the events that a person needs, and turns them into log entries.
 
-These are sessions, refusals, unusual deliveries, alarms, incidents, and faults of this agent itself. `lines.py` prints the entries; the live
-screen and the timeline of a report show them too.
+These are sessions, refusals, unusual deliveries, alarms, incidents, and faults of this agent itself.
+`lines.py` prints the entries; the live screen and the timeline of a report show them too.
 """
 
 from collections import Counter, defaultdict
@@ -81,16 +81,23 @@ SAME_REMEDY_S = 3600.0
 """An error in the configuration is logged again if it returns after this time."""
 
 UNJUDGED_S = 120.0
-"""A function whose probes have no result for this long is logged. Single probes have none whenever a session ends."""
+"""A function whose probes have no result for this long is logged.
+
+Single probes have none whenever a session ends.
+"""
 
 SAME_TROUBLE_S = 10.0
 """A fault of this agent that recurs within this many seconds is not reported again."""
 GROUPS_MAX = 20
-"""The most groups of equal events within GROUPED_S. Further events are counted together, so that a flood of different
-errors stays readable."""
+"""The most groups of equal events within GROUPED_S. Further events are counted together, so that a flood of
+different errors stays readable.
+"""
 
 TICKS = frozenset[type[Event]]({Sent, Discovered, Closed})
-"""Events that are not logged, and of which every heartbeat has one. They show the log that time has passed."""
+"""Events that are not logged, and of which every heartbeat has one.
+
+They show the log that time has passed.
+"""
 
 UNLOGGED = frozenset(
     {
@@ -137,8 +144,9 @@ class LogEntry:
 class LogBuilder:
     """Converts the important events to entries of a log for people to read.
 
-    Equal events within `GROUPED_S` become a single entry with their number. Further repetitions are folded into one entry a
-    minute. Pass each event to `observe`, and call `flush` after the last one. Both return new entries.
+    Equal events within `GROUPED_S` become a single entry with their number. Further repetitions are folded
+    into one entry a minute. Pass each event to `observe`, and call `flush` after the last one. Both return
+    new entries.
     """
 
     wall_offset_s: float
@@ -147,7 +155,10 @@ class LogBuilder:
     trace_command: str = ""
     """The command that shows a trace if there is no URL. The id of a heartbeat follows it."""
     has_collector: Callable[[], bool] = lambda: True
-    """Returns whether the collector accepts traces at present. While it does not, the log contains no URLs of traces."""
+    """Returns whether the collector accepts traces at present.
+
+    While it does not, the log contains no URLs of traces.
+    """
     alert_id: Callable[[Incident], IncidentId] = field(default=attrgetter("id"), kw_only=True)
     """Returns the id that the alert of an incident shows, which a peer may have given it."""
     ready_mark: str = field(default="", kw_only=True)
@@ -159,7 +170,10 @@ class LogBuilder:
     _attached: Counter[tuple[str, str]] = field(default_factory=Counter)
     """New sessions by node and build."""
     _detached: dict[str, dict[CanaryName, tuple[bool, str]]] = field(default_factory=dict)
-    """By node and canary: whether the shard broke its protocol, and the reason. A canary may fail several times in a second."""
+    """By node and canary: whether the shard broke its protocol, and the reason.
+
+    A canary may fail several times in a second.
+    """
     _sessions: KnownSessions = field(default_factory=KnownSessions)
     _folding: Folding = field(default_factory=Folding)
     _briefed: dict[IncidentId, Incident] = field(default_factory=dict)
@@ -167,14 +181,17 @@ class LogBuilder:
     _logged_ids: dict[IncidentId, IncidentId] = field(default_factory=dict, init=False)
     """The id under which each open incident was last logged, by its own id."""
     _troubles: dict[str, float] = field(default_factory=dict)
-    """Recent reasons why this agent could not observe, each with the time until which it is not reported again."""
+    """Recent reasons why this agent could not observe, each with the time until which it is not reported
+    again.
+    """
     _unjudged_since: dict[tuple[str, str], float] = field(default_factory=dict)
     """By shard and function, since when no probe was judged."""
 
     def observe(self, event: Event) -> list[LogEntry]:
-        """Process one event, and return the log entries that are ready to be written. The list is often empty.
+        """Process one event, and return the log entries that are ready to be written.
 
-        Equal events are counted for a second before they are returned as a single entry.
+        The list is often empty. Equal events are counted for a second before they are returned as a single
+        entry.
         """
         return self._advance(event.at) + self._entries_of(event)
 
@@ -248,7 +265,8 @@ class LogBuilder:
     def needs(self, event: Event) -> bool:
         """Return True if `observe` must get this event.
 
-        Most events are not logged. While entries wait to be combined, some of these show that the second is over.
+        Most events are not logged. While entries wait to be combined, some of these show that the second is
+        over.
         """
         if not _is_ordinary(event):
             return True
@@ -276,7 +294,8 @@ class LogBuilder:
             text = f"detached from {texts.node_text(node)}: {texts.loss_reason_text(reasons)}"
             losses[CountedLine("session", "test client", text, lost_node=node)] = reasons.total()
         entries = self._unfolded(losses)
-        # The last line about a node must show whether it has sessions. So a new session ends the folding of lost ones.
+        # The last line about a node must show whether it has sessions. So a new session ends the folding of
+        # lost ones.
         attached_nodes = {node for node, _ in self._attached}
         entries += self._fold_entries(self._group_began_at, self._folding.end_losses(attached_nodes))
         for text in self._attached_texts():
@@ -364,7 +383,8 @@ class LogBuilder:
         ]
 
     def _is_new_trouble(self, reason: str, at: float, same_s: float) -> bool:
-        # A reason that was seen during the last `same_s` seconds is not reported again: a lasting fault repeats its event.
+        # A reason that was seen during the last `same_s` seconds is not reported again: a lasting fault
+        # repeats its event.
         self._troubles = {why: until_at for why, until_at in self._troubles.items() if at < until_at}
         is_new = reason not in self._troubles
         self._troubles[reason] = at + same_s
@@ -417,7 +437,8 @@ def _incident_text(incident: Incident, shown_s: float) -> str:
 
 
 def _is_ordinary(event: Event) -> bool:
-    # True for nearly all events. Trying all cases of `LogBuilder.observe` for them would cost half as much as judging the heartbeats.
+    # True for nearly all events. Trying all cases of `LogBuilder.observe` for them would cost half as much as
+    # judging the heartbeats.
     if isinstance(event, Settled):
         return not event.flags
     if isinstance(event, Trial):

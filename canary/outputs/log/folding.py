@@ -77,6 +77,9 @@ class Folding:
         return [fold for fold in due.values() if fold.count]
 
     def end_losses(self, nodes: Collection[str]) -> list[Fold]:
-        """Return the repetitions of the lines about ended sessions on these nodes. Such a line is then new again."""
+        """Return the repetitions of the lines about ended sessions on these nodes.
+
+        Such a line is then new again.
+        """
         ended = [self._folds.pop(key) for key in list(self._folds) if key.lost_node in nodes]
         return [fold for fold in ended if fold.count]

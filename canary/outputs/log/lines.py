@@ -1,10 +1,11 @@
 """Writes events as lines: JSON for programs, a readable log for people.
 
-Each JSON line is an object. `event` is the name of the event (`canary.events.EVENT_NAMES`: sent, skipped, acked, refused,
-unanswered, attached, detached, alive, received, looked, tried, stalled, delayed, resumed, outcome, trial, audit_due, settled, closed, alarm,
-renewal_due, tolerated, measured, probe_fact, probed, probes_due, incident, blind, maintenance, clock). `wall` is its Unix time. The other fields are those of the class in `canary/events/`, with
-enums as their values. The other times (`at`, `due_at`, `onset_at` ...) are on the agent's monotonic clock: add `wall - at`
-for Unix time. In a `probe_fact`, `of` is the name of its `fact`.
+Each JSON line is an object. `event` is the name of the event (`canary.events.EVENT_NAMES`: sent, skipped,
+acked, refused, unanswered, attached, detached, alive, received, looked, tried, stalled, delayed, resumed,
+outcome, trial, audit_due, settled, closed, alarm, renewal_due, tolerated, measured, probe_fact, probed,
+probes_due, incident, blind, maintenance, clock). `wall` is its Unix time. The other fields are those of the
+class in `canary/events/`, with enums as their values. The other times (`at`, `due_at`, `onset_at` ...) are on
+the agent's monotonic clock: add `wall - at` for Unix time. In a `probe_fact`, `of` is the name of its `fact`.
 
 The readable log has a line for each entry of `entries.py`.
 """
@@ -31,8 +32,8 @@ async def run_lines(
     """Write events to a log until `events` ends: all of them as JSON, or the important ones as readable text.
 
     Args:
-        write: is called with one line at a time, including its line end. It must not block for long. Its OSError propagates.
-        wall_offset_s: Unix time minus the agent's monotonic time.
+        write: is called with one line at a time, including its line end. It must not block for long. Its
+        OSError propagates. wall_offset_s: Unix time minus the agent's monotonic time.
         trace_view: URL of the page that shows a trace, with `{trace_id}` in place of the id.
         trace_command: command that shows a trace if `trace_view` is empty. The id of a heartbeat follows it.
     """
@@ -78,8 +79,8 @@ def _record_bug(error: Exception) -> None:
 def json_line(event: Event, wall_offset_s: float) -> str:
     """Return an event as one line of JSON with its line end, such as `{"event":"sent","wall":1607513283.2,...}`.
 
-    `wall_offset_s` is Unix time minus the agent's monotonic time, in seconds. Characters that are not printable are
-    escaped.
+    `wall_offset_s` is Unix time minus the agent's monotonic time, in seconds. Characters that are not
+    printable are escaped.
     """
     record = {"event": EVENT_NAMES[type(event)], "wall": round(event.at + wall_offset_s, 6)}
     if type(event) is ProbeFact:

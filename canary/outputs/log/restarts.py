@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 from canary.events import Attached, CanaryName, Detached, Refused, Skipped, Tried, Unanswered, sender_of
 
 MARGIN_S = 2.0
-"""A node that restarts fails calls up to this long before it closes its sessions, and after it has opened new ones."""
+"""A node that restarts fails calls up to this long before it closes its sessions, and after it has opened new
+ones.
+"""
 
 FailedCall = Skipped | Refused | Unanswered | Tried
 
@@ -65,7 +67,10 @@ class Restarts:
         self._calls.append(call)
 
     def take_interruptions(self, now: float) -> list[Interruption]:
-        """Return those that are over or have reached the limit. The failed calls of those that are over are dropped."""
+        """Return those that are over or have reached the limit.
+
+        The failed calls of those that are over are dropped.
+        """
         due = [one for one in self._by_node.values() if now >= self._due_at(one)]
         for interruption in due:
             del self._by_node[interruption.node]

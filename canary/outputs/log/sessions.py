@@ -3,7 +3,10 @@
 from canary.events import UNKNOWN, Attached, CanaryName, Detached
 
 FORGOTTEN_S = 6 * 3600.0
-"""A node that no canary uses is forgotten this long after its last new session. Each deploy may bring new names of nodes."""
+"""A node that no canary uses is forgotten this long after its last new session.
+
+Each deploy may bring new names of nodes.
+"""
 
 
 class KnownSessions:
@@ -18,7 +21,10 @@ class KnownSessions:
         self._attached_at: dict[str, float] = {}
 
     def attach(self, event: Attached) -> bool:
-        """Record a new session. Return False if it only replaces a working one, on a node that runs its known build."""
+        """Record a new session.
+
+        Return False if it only replaces a working one, on a node that runs its known build.
+        """
         is_logged = event.node in self.builds and event.build in (UNKNOWN, self.builds[event.node])
         is_renewal = event.canary in self._connected and is_logged
         self._connected.add(event.canary)

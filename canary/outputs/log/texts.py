@@ -1,4 +1,7 @@
-"""The text of a log entry for each type of event. `wall_offset_s` is Unix time minus the agent's monotonic time."""
+"""The text of a log entry for each type of event.
+
+`wall_offset_s` is Unix time minus the agent's monotonic time.
+"""
 
 from collections import Counter
 from collections.abc import Collection
@@ -67,7 +70,10 @@ def wrong_clock_text(wrong: ClockWrong, wall_offset_s: float) -> str:
 
 
 def failed_probe_text(probe: Probed) -> str:
-    """Return what follows `1 probe`, such as `of edit failed from n1 to n2: no event`. The probe must have failed."""
+    """Return what follows `1 probe`, such as `of edit failed from n1 to n2: no event`.
+
+    The probe must have failed.
+    """
     failures = [observation for observation in probe.observations if observation.failed]
     has_call_failed = failures[0].failed in UNACCEPTED
     is_own_result = all(failure.receiver == probe.sender for failure in failures)
@@ -80,9 +86,10 @@ def failed_probe_text(probe: Probed) -> str:
 
 
 def loss_reason_text(reasons: Counter[tuple[bool, str]]) -> str:
-    """Return the most frequent reason why sessions ended. A violation of the protocol precedes any other reason.
+    """Return the most frequent reason why sessions ended.
 
-    Each key of `reasons` is a pair: whether the shard violated its protocol, and the reason.
+    A violation of the protocol precedes any other reason. Each key of `reasons` is a pair: whether the shard
+    violated its protocol, and the reason.
     """
     (is_violation, reason), _ = max(reasons.items(), key=lambda counted: (counted[0][0], counted[1]))
     return f"{reason} (against the protocol)" if is_violation else reason

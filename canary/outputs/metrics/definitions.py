@@ -17,7 +17,10 @@ class MetricType(Enum):
 
 
 class Instrument(NamedTuple):
-    """The definition of one metric: name, type, unit, labels and description. `name` and `unit` follow OpenTelemetry."""
+    """The definition of one metric: name, type, unit, labels and description.
+
+    `name` and `unit` follow OpenTelemetry.
+    """
 
     name: str
     form: MetricType
@@ -73,30 +76,34 @@ DUE = Instrument(
     MetricType.COUNTER,
     "",
     ("shard", "sender_region", "receiver_region", "result"),
-    "Deliveries that were due by the plan: `arrived` in time, `failed` (also unsent, or without a session), `replaced` (between two "
-    "sessions during a deploy) or `unwatched` (a fault of canary). Availability is arrived / (arrived + failed).",
+    "Deliveries that were due by the plan: `arrived` in time, `failed` (also unsent, or without a session), "
+    "`replaced` (between two sessions during a deploy) or `unwatched` (a fault of canary). "
+    "Availability is arrived / (arrived + failed).",
 )
 UPGRADES = Instrument(
     "canary.deliveries.upgraded",
     MetricType.COUNTER,
     "",
     ("shard", "was", "verdict"),
-    "Verdicts that a later fact changed. `canary.deliveries` still counts the first verdict, because a counter never decreases.",
+    "Verdicts that a later fact changed. `canary.deliveries` still counts the first verdict, "
+    "because a counter never decreases.",
 )
 TRIALS = Instrument(
     "canary.trials",
     MetricType.COUNTER,
     "",
     ("shard", "aspect", "result"),
-    "Checks other than arrival in time, by aspect (arrival, send, look, session, leak, connect, read) and result: `ok`, or the kind of failure.",
+    "Checks other than arrival in time, by aspect (arrival, send, look, session, leak, connect, "
+    "read) and result: `ok`, or the kind of failure.",
 )
 LATENCY = Instrument(
     "canary.delivery.latency",
     MetricType.HISTOGRAM,
     "s",
     ("shard", "sender_region", "receiver_region"),
-    "Time from the moment a heartbeat was due to its receipt, for heartbeats received in time. If another agent sent it and the clocks "
-    "cannot be compared (see `canary.latency.error`), the time counts from the fastest delivery.",
+    "Time from the moment a heartbeat was due to its receipt, for heartbeats received in time. If another "
+    "agent sent it and the clocks cannot be compared (see `canary.latency.error`), "
+    "the time counts from the fastest delivery.",
 )
 NODE_DELIVERIES = Instrument(
     "canary.node.deliveries",
@@ -136,8 +143,8 @@ LATENCY_ERROR = Instrument(
     MetricType.GAUGE,
     "s",
     ("shard",),
-    "Largest error of the latencies on a shard whose senders run in other agents, because their machines have clocks of their own; "
-    "absent while the clocks cannot be compared.",
+    "Largest error of the latencies on a shard whose senders run in other agents, "
+    "because their machines have clocks of their own; absent while the clocks cannot be compared.",
 )
 SEND_LAG = Instrument(
     "canary.send.lag",
@@ -173,7 +180,8 @@ EXERCISED = Instrument(
     MetricType.GAUGE,
     "s",
     ("shard", "sender", "receiver"),
-    "Unix time of the last heartbeat on this route that counted for or against the shard; 0 if there was none.",
+    "Unix time of the last heartbeat on this route that counted for or against the shard; "
+    "0 if there was none.",
 )
 SESSIONS = Instrument(
     "canary.sessions",
@@ -222,7 +230,8 @@ EVIDENCE = Instrument(
     MetricType.GAUGE,
     "",
     ("shard", "kind"),
-    "Evidence of a failure: how many periods of normal operation it would take, on average, to see this once by chance.",
+    "Evidence of a failure: how many periods of normal operation it would take, on average, "
+    "to see this once by chance.",
 )
 TIER = Instrument(
     "canary.tier",
@@ -272,15 +281,16 @@ RECOVERING = Instrument(
     MetricType.GAUGE,
     "",
     ("shard",),
-    "1 if the text messages of the shard have open incidents, and the failure of each has stopped. They still count as open.",
+    "1 if the text messages of the shard have open incidents, and the failure of each has stopped. "
+    "They still count as open.",
 )
 PROBES = Instrument(
     "canary.probe.results",
     MetricType.COUNTER,
     "",
     ("shard", "function", "sender_node", "receiver_node", "result"),
-    "Results of probes, one for each user that had to see one: `ok`, `failed` or `unjudged`. A node has its configured name; behind "
-    "a load balancer, that of the probing user stands for it.",
+    "Results of probes, one for each user that had to see one: `ok`, `failed` or `unjudged`. "
+    "A node has its configured name; behind a load balancer, that of the probing user stands for it.",
 )
 PROBE_LATENCY = Instrument(
     "canary.probe.latency",
@@ -294,14 +304,16 @@ FUNCTION_STATE = Instrument(
     MetricType.GAUGE,
     "",
     ("shard", "function"),
-    "State of a probed function: 0 works, 1 not measured, 2 its last probes failed, 3 a ticket is open, 4 it pages.",
+    "State of a probed function: 0 works, 1 not measured, 2 its last probes failed, 3 a ticket is open, "
+    "4 it pages.",
 )
 FUNCTION_INCIDENTS = Instrument(
     "canary.function.incidents.open",
     MetricType.GAUGE,
     "",
     ("shard", "function", "severity"),
-    "Open incidents of a probed function. One that lists several counts for each. `severity` is `page` or `ticket`.",
+    "Open incidents of a probed function. One that lists several counts for each. "
+    "`severity` is `page` or `ticket`.",
 )
 FUNCTION_RECOVERING = Instrument(
     "canary.function.recovering",
@@ -329,7 +341,8 @@ CLOCK_WRONG = Instrument(
     MetricType.GAUGE,
     "",
     (),
-    "1 while the clock of the agent's machine is wrong by seconds, compared with those of the chat servers or of other agents, else 0.",
+    "1 while the clock of the agent's machine is wrong by seconds, "
+    "compared with those of the chat servers or of other agents, else 0.",
 )
 STALLS = Instrument(
     "canary.stalls",
@@ -378,8 +391,9 @@ DROPPED = Instrument(
     MetricType.COUNTER,
     "",
     ("what",),
-    "Journal rows deleted or lost: pruned (`heartbeats`, `probes`, `transitions`), pruned before a reader had them (`unread_...`), rejected "
-    "for good by their destination (`refused_...`), refused by the disk for too long (`unwritten`).",
+    "Journal rows deleted or lost: pruned (`heartbeats`, `probes`, `transitions`), pruned before a reader "
+    "had them (`unread_...`), rejected for good by their destination (`refused_...`), "
+    "refused by the disk for too long (`unwritten`).",
 )
 JOURNAL_SIZE = Instrument(
     "canary.journal.size",
@@ -393,14 +407,16 @@ RELOAD_FAILED = Instrument(
     MetricType.GAUGE,
     "",
     (),
-    "1 if the last reload failed, so that the agent runs with an earlier configuration than that in its file.",
+    "1 if the last reload failed, so that the agent runs with an earlier configuration than "
+    "that in its file.",
 )
 BUGS = Instrument(
     "canary.bugs",
     MetricType.COUNTER,
     "",
     ("part",),
-    "Bugs in canary that have interrupted a part of the agent, which then started again. A part without a bug has no series.",
+    "Bugs in canary that have interrupted a part of the agent, which then started again. "
+    "A part without a bug has no series.",
 )
 BUILD = Instrument(
     "canary.build.info", MetricType.GAUGE, "", ("version",), "Always 1. The label is the version of canary."

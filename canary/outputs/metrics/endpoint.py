@@ -1,11 +1,12 @@
 """The health of an agent, as `/healthz` and `/readyz` report it to the supervisor that restarts the agent.
 
     /healthz  200 while the agent sends heartbeats on schedule; 503 when it has stopped: restart it
-    /readyz   200 while its results are reliable; 503 also before the first heartbeat, and while the agent is blind
+    /readyz   200 while its results are reliable; 503 also before the first heartbeat, and while the agent is
+              blind
 
-Both give the reason in JSON and require no password, because a supervisor has none. Neither fails because a shard is down: a restart or removal of the agent would then stop
-the monitoring when it is needed most. The agent's own event loop serves them, so a response proves that the loop
-runs.
+Both give the reason in JSON and require no password, because a supervisor has none. Neither fails because a
+shard is down: a restart or removal of the agent would then stop the monitoring when it is needed most. The
+agent's own event loop serves them, so a response proves that the loop runs.
 """
 
 from collections.abc import Callable
@@ -19,7 +20,9 @@ from canary.judge.batches import Successes
 from canary.outputs.web.http_server import Page
 
 STUCK_AFTER_PERIODS = 10
-"""The agent is stuck when it has neither sent nor skipped a heartbeat for this many periods and for STUCK_AFTER_S."""
+"""The agent is stuck when it has neither sent nor skipped a heartbeat for this many periods and for
+STUCK_AFTER_S.
+"""
 
 STUCK_AFTER_S = 30.0
 """Seconds. The minimum for short periods, see STUCK_AFTER_PERIODS."""

@@ -1,11 +1,11 @@
 """Writes metrics in the formats that Prometheus reads: its text format, OpenMetrics text, and protobuf.
 
-Every format has each histogram as a classic one, with powers of two as bounds. These are also bounds of the original
-buckets, so all counts are exact. Protobuf has it as a native histogram too, with the full resolution. OpenMetrics and
-protobuf have exemplars, which link a latency to a trace.
+Every format has each histogram as a classic one, with powers of two as bounds. These are also bounds of the
+original buckets, so all counts are exact. Protobuf has it as a native histogram too, with the full
+resolution. OpenMetrics and protobuf have exemplars, which link a latency to a trace.
 
-The protobuf messages are those of `io.prometheus.client` (github.com/prometheus/client_model, metrics.proto). No
-Python package contains them, so the fields that are written are declared here.
+The protobuf messages are those of `io.prometheus.client` (github.com/prometheus/client_model, metrics.proto).
+No Python package contains them, so the fields that are written are declared here.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -22,7 +22,10 @@ OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROTOBUF = "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited"
 
 LABELS_KEPT = 10_000
-"""Labels whose escaped text is kept for the next scrape, which takes a third of the time then. Each route repeats those of others."""
+"""Labels whose escaped text is kept for the next scrape, which takes a third of the time then.
+
+Each route repeats those of others.
+"""
 
 UNITS = {"s": "_seconds", "By": "_bytes", "1": "_ratio", "": ""}
 """Unit in OpenTelemetry -> suffix of the name in Prometheus."""
@@ -85,7 +88,7 @@ def prometheus_name(instrument: Instrument) -> str:
     return instrument.name.replace(".", "_") + UNITS[instrument.unit] + total
 
 
-# --- classic histograms ----------------------------------------------------------------------------------------------
+# --- classic histograms -------------------------------------------------------------------------------------
 
 
 class ClassicBucket(NamedTuple):
@@ -99,8 +102,8 @@ class ClassicBucket(NamedTuple):
 def classic_buckets(histogram: Histogram) -> Iterator[ClassicBucket]:
     """Convert a histogram to the buckets of a classic Prometheus histogram, and yield them in ascending order.
 
-    Each bucket has an upper bound and the number of all values up to it. The bounds are powers of two, and the last one
-    is infinite.
+    Each bucket has an upper bound and the number of all values up to it. The bounds are powers of two, and
+    the last one is infinite.
     """
     bounds_log2 = histogram.bounds_log2
     last = bounds_log2[-1] + 1
@@ -114,11 +117,12 @@ def classic_buckets(histogram: Histogram) -> Iterator[ClassicBucket]:
     yield ClassicBucket(inf, histogram.count, exemplars.get(last))
 
 
-# --- text ----------------------------------------------------------------------------------------------------------
+# --- text ---------------------------------------------------------------------------------------------------
 
 
 def _lines(family: Family, common: list[str], is_open: bool) -> Iterator[str]:
-    # The format is OpenMetrics if `is_open`, else the text format of Prometheus. `common`: labels that every metric has.
+    # The format is OpenMetrics if `is_open`, else the text format of Prometheus. `common`: labels that every
+    # metric has.
     instrument, points = family
     if not points:
         return
@@ -154,7 +158,7 @@ def _escaped(text: str, quoted: bool = False) -> str:
     return plain.replace('"', r"\"") if quoted else plain
 
 
-# --- protobuf ------------------------------------------------------------------------------------------------------
+# --- protobuf -----------------------------------------------------------------------------------------------
 
 _FIELDS = {
     "LabelPair": [("name", 1, "string"), ("value", 2, "string")],
@@ -237,8 +241,9 @@ def _family(family: Family, constant: Mapping[str, str]) -> Any:
 
 
 def _fill(message: Any, histogram: Histogram) -> None:
-    # The message gets a classic and a native histogram. Prometheus stores the native one if its configuration has
-    # `scrape_native_histograms`, else the classic one. It finds the exemplars of both in the classic buckets.
+    # The message gets a classic and a native histogram. Prometheus stores the native one if its configuration
+    # has `scrape_native_histograms`, else the classic one. It finds the exemplars of both in the classic
+    # buckets.
     message.sample_count, message.sample_sum = histogram.count, histogram.total
     for bound, count, exemplar in classic_buckets(histogram):
         bucket = message.bucket.add(upper_bound=bound, cumulative_count=count)
@@ -246,11 +251,12 @@ def _fill(message: Any, histogram: Histogram) -> None:
             bucket.exemplar.label.add(name="trace_id", value=exemplar.trace_id)
             bucket.exemplar.value = exemplar.value
             seconds, part = divmod(exemplar.wall, 1)
-            # The message is that of google.protobuf.Timestamp under another name, which its encoding does not contain.
+            # The message is that of google.protobuf.Timestamp under another name, which its encoding does not
+            # contain.
             bucket.exemplar.timestamp.seconds, bucket.exemplar.timestamp.nanos = int(seconds), int(part * 1e9)
     message.schema, message.zero_threshold, message.zero_count = SCALE, SMALLEST, histogram.zeros
-    # Bucket i here is bucket i + 1 in Prometheus, which numbers them by their upper bounds. Each count is written as the
-    # difference from the one before.
+    # Bucket i here is bucket i + 1 in Prometheus, which numbers them by their upper bounds. Each count is
+    # written as the difference from the one before.
     before = next_index = 0
     for index in sorted(histogram.buckets):
         if not message.positive_span or index != next_index:

@@ -1,4 +1,7 @@
-"""Computes the metrics of the probed functions. The plan bounds their series, and an agent without probes has none."""
+"""Computes the metrics of the probed functions.
+
+The plan bounds their series, and an agent without probes has none.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
@@ -31,7 +34,10 @@ RESULTS = (WORKED, FAILED, UNJUDGED)
 
 
 class FunctionMetrics:
-    """Counts the results of the probes in `groups`. Pass every event to `handlers`, and call `families` at any time."""
+    """Counts the results of the probes in `groups`.
+
+    Pass every event to `handlers`, and call `families` at any time.
+    """
 
     def __init__(self, groups: Sequence[ProbeGroup]) -> None:
         self._latest = LatestProbes(groups)

@@ -31,7 +31,10 @@ class Exemplar(NamedTuple):
 
 
 _shared_number = cache(int)
-"""Returns the same object for equal numbers. Most indexes of buckets are negative, and Python would create each one again."""
+"""Returns the same object for equal numbers.
+
+Most indexes of buckets are negative, and Python would create each one again.
+"""
 
 
 @dataclass(slots=True)

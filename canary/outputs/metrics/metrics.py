@@ -126,7 +126,9 @@ REACH_S = 60.0
 """`canary.reach` covers the heartbeats that were due in the last 60 s."""
 
 COUNT_EVERY = 1_000
-"""The values of the histograms are counted after the results of this many heartbeats, or when the metrics are read."""
+"""The values of the histograms are counted after the results of this many heartbeats, or when the metrics are
+read.
+"""
 
 
 class MeasuredValues(NamedTuple):
@@ -164,8 +166,8 @@ class _RouteCounts:
 class AgentMetrics:
     """Computes the metrics of one agent. Pass every event to `observe`, and call `families` at any time.
 
-    `is_traced` returns True if the trace of a heartbeat is exported. The latency histograms then have exemplars with its trace
-    id. `remote_senders` run in other agents, which count what they send.
+    `is_traced` returns True if the trace of a heartbeat is exported. The latency histograms then have
+    exemplars with its trace id. `remote_senders` run in other agents, which count what they send.
     """
 
     def __init__(
@@ -513,9 +515,9 @@ class AgentMetrics:
                 yield (canary.shard, canary.name, answer), self._counts[ANSWERED][canary.name, answer]
 
     def _deliveries(self) -> Iterator[tuple[LabelValues, float]]:
-        # Yields how often each verdict was given for each route, with the labels. The verdicts in SERVICE_LEVEL_VERDICTS are
-        # published as 0 before they first occur: Prometheus sees no increase in a counter whose first value is 1, and would
-        # miss the first failure.
+        # Yields how often each verdict was given for each route, with the labels. The verdicts in
+        # SERVICE_LEVEL_VERDICTS are published as 0 before they first occur: Prometheus sees no increase in a
+        # counter whose first value is 1, and would miss the first failure.
         zeros = dict.fromkeys(SERVICE_LEVEL_VERDICTS, 0)
         for counts in self._routes.values():
             verdicts = {**zeros, DELIVERED: counts.delivered, **(counts.others or {})}

@@ -1,9 +1,9 @@
 """Pushes metrics to an OTLP collector at an interval, in the data types of the OpenTelemetry SDK.
 
-A thread encodes and sends them, which takes some milliseconds each time. A push that fails is not sent again, because
-the next one contains the current totals: only resolution is lost. If the collector is down, slow, or refuses metrics, this
-is reported once. The OTEL_EXPORTER_OTLP_* variables apply. Headers from them are never printed, because they may hold
-secrets.
+A thread encodes and sends them, which takes some milliseconds each time. A push that fails is not sent again,
+because the next one contains the current totals: only resolution is lost. If the collector is down, slow, or
+refuses metrics, this is reported once. The OTEL_EXPORTER_OTLP_* variables apply. Headers from them are never
+printed, because they may hold secrets.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -50,8 +50,8 @@ _CUMULATIVE = AggregationTemporality.CUMULATIVE
 def open_exporter(endpoint: str | None, protocol: str) -> MetricExporter:
     """Return an exporter that sends metrics to an OTLP collector.
 
-    `endpoint` is the collector's base URL; None takes it from the variables OTEL_EXPORTER_OTLP_*. `protocol` is
-    `http/protobuf` or `grpc`.
+    `endpoint` is the collector's base URL; None takes it from the variables OTEL_EXPORTER_OTLP_*. `protocol`
+    is `http/protobuf` or `grpc`.
     """
     return OtlpMetricExporter(open_transport("metrics", endpoint, protocol))
 
@@ -75,8 +75,8 @@ class OtlpMetricExporter(MetricExporter):
     ) -> MetricExportResult:
         """Send metrics to the collector. Return SUCCESS if it accepted all of them, else FAILURE.
 
-        If the collector refuses one metric, it can still accept the others. A failed export is not retried. The time
-        limit is set by the variable OTEL_EXPORTER_OTLP_TIMEOUT; `timeout_millis` is ignored.
+        If the collector refuses one metric, it can still accept the others. A failed export is not retried.
+        The time limit is set by the variable OTEL_EXPORTER_OTLP_TIMEOUT; `timeout_millis` is ignored.
         """
         refused = 0
         reason = ""
@@ -122,8 +122,8 @@ async def keep_pushing(
 
     Args:
         clock: returns the present Unix time.
-        say: is called with a message when the collector stops accepting metrics, and when it accepts them again.
-        constant: attributes that are added to every data point.
+        say: is called with a message when the collector stops accepting metrics, and when it accepts them
+        again. constant: attributes that are added to every data point.
         started_wall: when the counters were zero, if that is not now.
     """
     zero_wall = clock() if started_wall is None else started_wall
@@ -137,7 +137,8 @@ async def keep_pushing(
         if taken and not is_taken:
             reason = f" ({exporter.reason})" if isinstance(exporter, OtlpMetricExporter) else ""
             say(
-                f"metrics: the collector does not accept them{reason}; counting continues, and the next push has the new totals"
+                f"metrics: the collector does not accept them{reason}; counting continues, "
+                "and the next push has the new totals"
             )
         elif is_taken and not taken:
             say("metrics: the collector accepts them again")
@@ -162,7 +163,8 @@ def metrics_data(
 ) -> MetricsData:
     """Convert metrics to the data types of the OpenTelemetry SDK.
 
-    `started_wall` is the Unix time at which all counters were zero. The attributes `constant` are added to every data point.
+    `started_wall` is the Unix time at which all counters were zero. The attributes `constant` are added to
+    every data point.
     """
     times = round(started_wall * 1e9), round(now_wall * 1e9)
     metrics = [_metric(family, times, constant) for family in families if family.points]

@@ -1,8 +1,9 @@
 """Sends requests to an OTLP collector over HTTP or gRPC, and decides what each answer means for the data.
 
-The rules are those of the OTLP specification: `docs/specification.md` in the repository open-telemetry/opentelemetry-proto.
-The exporters of OpenTelemetry's SDK for Python (1.45) are not used, only its encoder. Over HTTP they count every answer
-below 400 as success, also a web page. Over gRPC they discard the answer, and with it the number of rejected spans.
+The rules are those of the OTLP specification: `docs/specification.md` in the repository
+open-telemetry/opentelemetry-proto. The exporters of OpenTelemetry's SDK for Python (1.45) are not used, only
+its encoder. Over HTTP they count every answer below 400 as success, also a web page. Over gRPC they discard
+the answer, and with it the number of rejected spans.
 """
 
 import gzip
@@ -41,26 +42,32 @@ if TYPE_CHECKING:
     import grpc
 
 RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
-"""HTTP statuses after which the same data may be sent again: "Retryable Response Codes" in the specification."""
+"""HTTP statuses after which the same data may be sent again: "Retryable Response Codes" in the
+specification.
+"""
 
 RETRYABLE_CODES = frozenset(
     {"CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"}
 )
 """gRPC codes after which the same data may be sent again: the table under "OTLP/gRPC Response, Failures".
 
-RESOURCE_EXHAUSTED belongs to them only if the answer contains a RetryInfo. Without one, the message may be too large.
+RESOURCE_EXHAUSTED belongs to them only if the answer contains a RetryInfo. Without one, the message may be
+too large.
 """
 
 ANSWER_BYTES_MAX = 1_000_000
-"""Longest answer that is read. An answer of a collector has some hundred bytes; a longer one comes from another server."""
+"""Longest answer that is read.
+
+An answer of a collector has some hundred bytes; a longer one comes from another server.
+"""
 
 MEDIA_TYPE = "application/x-protobuf"
 
 REFUSALS_MAX = 30
 """Refusals in a row after which `deliver` pauses.
 
-A collector that refuses one span of a batch causes about 20 requests, because the batch is halved until the span is
-found. One that refuses everything would cause 2,000 for each batch.
+A collector that refuses one span of a batch causes about 20 requests, because the batch is halved until the
+span is found. One that refuses everything would cause 2,000 for each batch.
 """
 
 T = TypeVar("T")
@@ -73,7 +80,9 @@ class ExportOutcome(Enum):
     REFUSED = auto()
     """The collector refuses this data. Sending the same again cannot succeed."""
     UNAVAILABLE = auto()
-    """The request got no answer, the answer of another server, or one that allows sending the same data again."""
+    """The request got no answer, the answer of another server, or one that allows sending the same data
+    again.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,14 +129,16 @@ def deliver(
 ) -> ExportAnswer:
     """Send groups of items, such as spans, to a collector until it has accepted or refused all, or is unavailable.
 
-    The last group of `waiting` is sent first. Each finished group is removed and passed to `settled` with its answer. A
-    refused group is halved by `size` until the refused items are found, so that the others are accepted.
+    The last group of `waiting` is sent first. Each finished group is removed and passed to `settled` with its
+    answer. A refused group is halved by `size` until the refused items are found, so that the others are
+    accepted.
 
-    A group counts as refused only if the collector accepts an empty request right afterwards, as the OTLP specification
-    recommends. Otherwise the address, the credentials or the collector itself are at fault, and the data is kept.
+    A group counts as refused only if the collector accepts an empty request right afterwards, as the OTLP
+    specification recommends. Otherwise the address, the credentials or the collector itself are at fault, and
+    the data is kept.
 
-    Returns an ACCEPTED answer if all groups are finished, even if some items were refused. Otherwise returns the answer
-    after which sending stopped.
+    Returns an ACCEPTED answer if all groups are finished, even if some items were refused. Otherwise returns
+    the answer after which sending stopped.
     """
     refusals = 0
     while waiting:
@@ -150,10 +161,11 @@ def deliver(
 
 
 def halve_last(waiting: list[Sequence[T]], size: Callable[[T], int] = _equal_size) -> bool:
-    """Replace the last group by its two halves. Return False, and change nothing, if it has fewer than two items.
+    """Replace the last group by its two halves.
 
-    `[[1, 2, 3, 4]]` becomes `[[3, 4], [1, 2]]`: the first half comes last, because the last group is sent next. The halves
-    are about equal by `size`. Otherwise a group with one huge item would be sent again and again, almost as large as
+    Return False, and change nothing, if it has fewer than two items. `[[1, 2, 3, 4]]` becomes
+    `[[3, 4], [1, 2]]`: the first half comes last, because the last group is sent next. The halves are about
+    equal by `size`. Otherwise a group with one huge item would be sent again and again, almost as large as
     before.
     """
     group = waiting[-1]
@@ -165,7 +177,7 @@ def halve_last(waiting: list[Sequence[T]], size: Callable[[T], int] = _equal_siz
     return True
 
 
-# --- traces --------------------------------------------------------------------------------------------------------
+# --- traces -------------------------------------------------------------------------------------------------
 
 
 class _TraceCollector:
@@ -184,7 +196,10 @@ class _TraceCollector:
         return self.last.outcome is ExportOutcome.ACCEPTED
 
     def take(self, spans: Sequence[ReadableSpan]) -> bool:
-        """Send spans once, and return True if the collector accepted them. `last` keeps its complete answer."""
+        """Send spans once, and return True if the collector accepted them.
+
+        `last` keeps its complete answer.
+        """
         self.last = self._transport.send(encode_spans(spans))
         return self.took_last
 
@@ -192,8 +207,8 @@ class _TraceCollector:
 class HttpCollector(_TraceCollector):
     """A client that sends trace spans to an OpenTelemetry collector over HTTP (OTLP/HTTP).
 
-    `endpoint` is the URL of the collector. If it is None, environment variables such as OTEL_EXPORTER_OTLP_ENDPOINT
-    apply.
+    `endpoint` is the URL of the collector. If it is None, environment variables such as
+    OTEL_EXPORTER_OTLP_ENDPOINT apply.
     """
 
     def __init__(self, endpoint: str | None) -> None:
@@ -203,22 +218,22 @@ class HttpCollector(_TraceCollector):
 class GrpcCollector(_TraceCollector):
     """A client that sends trace spans to an OpenTelemetry collector over gRPC (OTLP/gRPC).
 
-    `endpoint` is the URL of the collector. If it is None, environment variables such as OTEL_EXPORTER_OTLP_ENDPOINT
-    apply.
+    `endpoint` is the URL of the collector. If it is None, environment variables such as
+    OTEL_EXPORTER_OTLP_ENDPOINT apply.
     """
 
     def __init__(self, endpoint: str | None) -> None:
         super().__init__(endpoint, "grpc")
 
 
-# --- HTTP ----------------------------------------------------------------------------------------------------------
+# --- HTTP ---------------------------------------------------------------------------------------------------
 
 
 class HttpTransport:
     """An `OtlpTransport` over HTTP, with a new connection for each request.
 
-    One time limit covers the name lookup, the connection, the request and the whole answer, also if the server sends it
-    byte by byte.
+    One time limit covers the name lookup, the connection, the request and the whole answer, also if the
+    server sends it byte by byte.
     """
 
     def __init__(self, settings: OtlpSettings, signal: str) -> None:
@@ -343,8 +358,8 @@ def _no_answer_reason(error: BaseException) -> str:
         )
     if isinstance(error, httpx.RemoteProtocolError) and "illegal" in str(error):  # "illegal status line"
         return (
-            f"no answer in HTTP/1.1; is the port wrong? OTLP over HTTP has port {PORTS['http/protobuf']} by default, "
-            f"over gRPC {PORTS['grpc']}"
+            f"no answer in HTTP/1.1; is the port wrong? OTLP over HTTP has port {PORTS['http/protobuf']} by "
+            f"default, over gRPC {PORTS['grpc']}"
         )
     if isinstance(cause, OSError) and cause.filename:
         name = shown_name(str(cause.filename))
@@ -352,18 +367,19 @@ def _no_answer_reason(error: BaseException) -> str:
     return f"no answer: {cause or error or type(error).__name__}"
 
 
-# --- gRPC ----------------------------------------------------------------------------------------------------------
+# --- gRPC ---------------------------------------------------------------------------------------------------
 
 
 class GrpcTransport:
     """An `OtlpTransport` over gRPC.
 
-    The channel is opened anew after a request without an answer. A new channel reads the certificates again and connects at
-    once, while gRPC's own reconnection waits up to two minutes.
+    The channel is opened anew after a request without an answer. A new channel reads the certificates again
+    and connects at once, while gRPC's own reconnection waits up to two minutes.
     """
 
     def __init__(self, settings: OtlpSettings, signal: str) -> None:
-        # gRPC's C library writes lines of its own to standard error when a connection ends. `reason` has its errors.
+        # gRPC's C library writes lines of its own to standard error when a connection ends. `reason` has its
+        # errors.
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
         self.settings = settings
         self._response = _response_type(signal)
@@ -445,7 +461,7 @@ def _retry_delay_s(metadata: Sequence[tuple[str, str | bytes]]) -> float | None:
     return None
 
 
-# --- messages ------------------------------------------------------------------------------------------------------
+# --- messages -----------------------------------------------------------------------------------------------
 
 _SERVICES = {
     "traces": "opentelemetry.proto.collector.trace.v1.TraceService",
@@ -483,8 +499,8 @@ def _reply(kind: type[M], media_type: str, content: bytes) -> M | None:
 
 
 def _accepted(reply: Any, settings: OtlpSettings) -> ExportAnswer:
-    # After a partial success nothing is sent again: "The client MUST NOT retry the request when it receives a partial
-    # success response".
+    # After a partial success nothing is sent again: "The client MUST NOT retry the request when it receives a
+    # partial success response".
     partial = reply.partial_success
     rejected = partial.rejected_spans if hasattr(partial, "rejected_spans") else partial.rejected_data_points
     return ExportAnswer(

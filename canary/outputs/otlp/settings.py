@@ -1,7 +1,8 @@
 """Reads how to reach an OTLP collector: from the configured endpoint and the standard OTEL_EXPORTER_OTLP_* variables.
 
-The variables are those of the OpenTelemetry specification, `specification/protocol/exporter.md`. A variable for one
-signal (OTEL_EXPORTER_OTLP_TRACES_HEADERS) takes precedence over the general one (OTEL_EXPORTER_OTLP_HEADERS).
+The variables are those of the OpenTelemetry specification, `specification/protocol/exporter.md`. A variable
+for one signal (OTEL_EXPORTER_OTLP_TRACES_HEADERS) takes precedence over the general one
+(OTEL_EXPORTER_OTLP_HEADERS).
 """
 
 import base64
@@ -23,16 +24,21 @@ TIMEOUT_DEFAULT_S = 10.0
 TIMEOUT_MAX_S = 60.0
 """Longest time for one request.
 
-OTEL_EXPORTER_OTLP_TIMEOUT is in milliseconds by the specification and in seconds in OpenTelemetry's SDK for Python.
-Canary reads seconds, as the SDK does. With this limit, a value in milliseconds such as 10000 means one minute, not
-three hours.
+OTEL_EXPORTER_OTLP_TIMEOUT is in milliseconds by the specification and in seconds in OpenTelemetry's SDK for
+Python. Canary reads seconds, as the SDK does. With this limit, a value in milliseconds such as 10000 means
+one minute, not three hours.
 """
 
 COMPRESSIONS = {"http/protobuf": ("none", "gzip", "deflate"), "grpc": ("none", "gzip")}
-"""Supported compressions of each protocol. Collectors written in Go refuse gRPC requests that are compressed with `deflate`."""
+"""Supported compressions of each protocol.
+
+Collectors written in Go refuse gRPC requests that are compressed with `deflate`.
+"""
 
 SECRET_LENGTH_MIN = 4
-"""Shorter header values, such as the number of a tenant, are not hidden in messages: they occur in ordinary words."""
+"""Shorter header values, such as the number of a tenant, are not hidden in messages: they occur in ordinary
+words.
+"""
 
 
 class _Fixed(NamedTuple):
@@ -94,7 +100,8 @@ class OtlpSettings:
     def without_secrets(self, text: str) -> str:
         """Return the text with all secrets of these settings replaced by asterisks.
 
-        Secrets are the values of headers and of the URL's query. A collector may repeat them in an error message.
+        Secrets are the values of headers and of the URL's query. A collector may repeat them in an error
+        message.
         """
         query = [pair.partition("=")[2] for pair in urlsplit(self.url).query.split("&")]
         for value in (*self.headers.values(), *query):
@@ -108,9 +115,9 @@ def read_settings(
 ) -> OtlpSettings:
     """Return the settings for sending `signal` (`traces` or `metrics`) with `protocol` (`http/protobuf` or `grpc`).
 
-    `endpoint` is a URL such as http://collector:4318, and may already have the path of a signal (/v1/traces). If it is None
-    or empty, the standard variables such as OTEL_EXPORTER_OTLP_ENDPOINT apply. An invalid variable is reported in
-    `ignored`.
+    `endpoint` is a URL such as http://collector:4318, and may already have the path of a signal (/v1/traces).
+    If it is None or empty, the standard variables such as OTEL_EXPORTER_OTLP_ENDPOINT apply. An invalid
+    variable is reported in `ignored`.
     """
 
     def variable(name: str) -> str:
@@ -200,7 +207,8 @@ def _timeout_s(text: str, ignored: list[str]) -> float:
     if value > 0:
         return min(value, TIMEOUT_MAX_S)
     ignored.append(
-        f'OTEL_EXPORTER_OTLP_TIMEOUT: "{text}" is not a number of seconds above 0; {TIMEOUT_DEFAULT_S:.0f} s apply'
+        f'OTEL_EXPORTER_OTLP_TIMEOUT: "{text}" is not a number of seconds above 0; '
+        f"{TIMEOUT_DEFAULT_S:.0f} s apply"
     )
     return TIMEOUT_DEFAULT_S
 
@@ -210,6 +218,7 @@ def _compression(text: str, protocol: str, ignored: list[str]) -> str:
     if value in COMPRESSIONS[protocol]:
         return value
     ignored.append(
-        f'OTEL_EXPORTER_OTLP_COMPRESSION: "{text}" is none of {", ".join(COMPRESSIONS[protocol])}; requests are not compressed'
+        f'OTEL_EXPORTER_OTLP_COMPRESSION: "{text}" is none of {", ".join(COMPRESSIONS[protocol])}; '
+        "requests are not compressed"
     )
     return "none"

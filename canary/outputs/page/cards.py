@@ -175,7 +175,10 @@ def _report_address(agent: FleetAgent, incident: Incident) -> str:
 
 
 def _links(reported: FleetIncident) -> list[PageLink]:
-    """Return the links of an open incident. They lead to this agent if it has a record of it, else to the one that opened it first."""
+    """Return the links of an open incident.
+
+    They lead to this agent if it has a record of it, else to the one that opened it first.
+    """
     agent, incident = min(reported.seen_by, key=lambda seen: bool(seen[0].url))
     status = agent.status
     assert status is not None

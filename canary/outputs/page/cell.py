@@ -33,7 +33,10 @@ class RegionView(NamedTuple):
 
 
 class OpenedCell(NamedTuple):
-    """One function of one shard, as the whole fleet sees it. Text messages have `matrix`, all others `functions`."""
+    """One function of one shard, as the whole fleet sees it.
+
+    Text messages have `matrix`, all others `functions`.
+    """
 
     row: FleetRow
     title: str
@@ -53,7 +56,10 @@ class LastResults(NamedTuple):
 
 
 def open_cell(fleet: FleetStatus, shard: str, function: str) -> OpenedCell:
-    """Return the details of a cell. Raises NothingToReport if no agent watches this function of this shard."""
+    """Return the details of a cell.
+
+    Raises NothingToReport if no agent watches this function of this shard.
+    """
     row = next((row for row in fleet.rows if (row.shard, row.function) == (shard, function)), None)
     if row is None:
         raise NothingToReport(

@@ -30,7 +30,9 @@ from canary.outputs.status.fleet_status import SILENT, FleetAgent, FleetRow, Fle
 from canary.outputs.text import clock_text
 
 PARTIAL = "partial"
-"""The state of a shard that works for the regions whose agents answer, while that of another region does not."""
+"""The state of a shard that works for the regions whose agents answer, while that of another region
+does not.
+"""
 
 FUNCTIONS_SHOWN, CELLS_SHOWN = 30, 1200
 """The most columns for functions, and the most cells. What needs attention is kept."""
@@ -38,11 +40,16 @@ FUNCTIONS_SHOWN, CELLS_SHOWN = 30, 1200
 FEW_SHARDS = 4
 
 HARMLESS_LOSS, SMALL_LOSS = 0.001, 0.05
-"""A bar of the last hour is marked if more than the first share failed, and marked strongly above the second."""
+"""A bar of the last hour is marked if more than the first share failed, and marked strongly above the
+second.
+"""
 
 
 class Look(NamedTuple):
-    """How a state is shown. The symbol and the word differ between states, so that nobody depends on the colour."""
+    """How a state is shown.
+
+    The symbol and the word differ between states, so that nobody depends on the colour.
+    """
 
     state: str
     """Chooses the colour."""
@@ -117,7 +124,10 @@ class Grid(NamedTuple):
 
 
 class HourBar(NamedTuple):
-    """A part of the last hour. `look` is a class of the style sheet, which gives the bar a height and a colour."""
+    """A part of the last hour.
+
+    `look` is a class of the style sheet, which gives the bar a height and a colour.
+    """
 
     look: str
     title: str

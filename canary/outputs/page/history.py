@@ -1,6 +1,7 @@
 """Keeps the charts of the live page up to date: the last hour, day and month.
 
-The stored sums of the journal are read once. From then on, new rows are counted in the same way as the agent sums them.
+The stored sums of the journal are read once. From then on, new rows are counted in the same way as the agent
+sums them.
 """
 
 import time
@@ -85,10 +86,10 @@ class PastPeriod(NamedTuple):
 
 
 class History:
-    """Counts the heartbeats of a journal for the charts of the live page. `clock` returns the present Unix time.
+    """Counts the heartbeats of a journal for the charts of the live page.
 
-    Call `keep_reading` in a thread of its own, and `period` in any thread. Of a journal without stored sums, each `read`
-    counts about `slice_rows` rows.
+    `clock` returns the present Unix time. Call `keep_reading` in a thread of its own, and `period` in any
+    thread. Of a journal without stored sums, each `read` counts about `slice_rows` rows.
     """
 
     def __init__(
@@ -98,7 +99,10 @@ class History:
         self._lock = RLock()
         self._steps: dict[str, defaultdict[int, _Step]] = {span: defaultdict(_Step) for span in SPANS}
         self._summed_wall: float | None = None
-        """The steps have all deliveries that were due before this time. None until the stored sums are read."""
+        """The steps have all deliveries that were due before this time.
+
+        None until the stored sums are read.
+        """
         self._summer: Summer | None = None
         """Counts the later ones."""
         self._counted = 0, 0
@@ -120,7 +124,8 @@ class History:
     def keep_reading(self) -> None:
         """Count the heartbeats in the journal, and later all new ones, until the process ends.
 
-        If the journal cannot be read, try again after two seconds. The error is not reported, because the agent reports it.
+        If the journal cannot be read, try again after two seconds. The error is not reported, because the
+        agent reports it.
         """
         while True:
             with suppress(JournalError), follow(self._journal) as follower:
@@ -132,7 +137,10 @@ class History:
             time.sleep(READ_EVERY_S)
 
     def read(self, follower: Follower) -> bool:
-        """Count what is new in the journal, and return `is_complete`. A journal that has no sums yet takes many calls."""
+        """Count what is new in the journal, and return `is_complete`.
+
+        A journal that has no sums yet takes many calls.
+        """
         begin_wall = self._clock() - max(SPANS.values())
         incidents = follower.incidents(since_wall=begin_wall)
         transition = follower.newest_transition()
@@ -235,7 +243,10 @@ class History:
                 del steps[number]
 
     def period(self, span: str) -> PastPeriod:
-        """Return the data for the charts of the last `hour`, `day` or `month`. The period is shorter if the journal is younger."""
+        """Return the data for the charts of the last `hour`, `day` or `month`.
+
+        The period is shorter if the journal is younger.
+        """
         with self._lock:
             if (young := self._young) and young.steps:
                 step_s, known, end_wall = young

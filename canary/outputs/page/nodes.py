@@ -49,7 +49,10 @@ class FunctionRows(NamedTuple):
 
 
 def fleet_matrix(fleet: FleetStatus, shard: str, is_whole: bool = False) -> Matrix[NodePair]:
-    """Return the matrix of a shard from all agents that answer. If several measure a pair of nodes, the worst result counts."""
+    """Return the matrix of a shard from all agents that answer.
+
+    If several measure a pair of nodes, the worst result counts.
+    """
     cells: list[tuple[CellStatus, FleetAgent]] = []
     for agent in sorted(fleet.agents, key=lambda one: bool(one.url)):
         more = [(cell, agent) for cell in _cells_of(agent, shard)]

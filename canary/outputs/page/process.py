@@ -1,8 +1,8 @@
 """Runs the process that reads the journal and renders the live page, and passes requests to it.
 
-A process of its own, because an agent that reads its journal in a thread would hold up its own event loop: Python runs one
-thread at a time. The process starts with the first request and ends when there was none for IDLE_S, so an agent without
-viewers pays nothing.
+A process of its own, because an agent that reads its journal in a thread would hold up its own event loop:
+Python runs one thread at a time. The process starts with the first request and ends when there was none for
+IDLE_S, so an agent without viewers pays nothing.
 """
 
 import subprocess
@@ -26,7 +26,10 @@ from canary.outputs.text import json_text
 IDLE_S = 300.0
 """The process ends when there was no request for this time."""
 ANSWER_S = 30.0
-"""A request without an answer after this time is given up, and the process is started anew. Searches end by themselves much earlier."""
+"""A request without an answer after this time is given up, and the process is started anew.
+
+Searches end by themselves much earlier.
+"""
 SEARCHES = frozenset({"/cell", "/heartbeats", "/heartbeat", "/incident"})
 """The pages that search the journal. A thread of the process answers them one after the other."""
 WAITING_MAX = 50
@@ -51,7 +54,10 @@ class PeerSettings(msgspec.Struct, frozen=True):
     fleet: str
     urls: tuple[str, ...]
     web_config: str = ""
-    """The path of the agent's web configuration, whose certificate is trusted at peers too. Empty: there is none."""
+    """The path of the agent's web configuration, whose certificate is trusted at peers too.
+
+    Empty: there is none.
+    """
 
 
 class AnswerHead(msgspec.Struct, frozen=True):
@@ -106,7 +112,8 @@ class PageProcess:
                 await waiting.answered.wait()
         finally:
             del self._waiting[question.number]
-        # Searches wait for each other and end by themselves, so only another request shows that the process hangs.
+        # Searches wait for each other and end by themselves, so only another request shows that the process
+        # hangs.
         if answering.cancelled_caught and path not in SEARCHES and self._process is not None:
             self._process.kill()
         return waiting.response or _unavailable("the page could not be made; try again")

@@ -49,7 +49,8 @@ def _section(tokens: Sequence[Token], title: str) -> Iterator[Token]:
 
 
 def _links(tokens: Sequence[Token]) -> Iterator[Token]:
-    # Links between runbooks lead to the pages here. The page has no other files of the documentation, so it names them.
+    # Links between runbooks lead to the pages here. The page has no other files of the documentation, so it
+    # names them.
     file = ""
     for token in tokens:
         if token.type == "link_open":

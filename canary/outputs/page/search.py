@@ -20,13 +20,16 @@ ROWS = 200
 RECENT_S = 600.0
 """A search without a begin covers this time before the newest heartbeat."""
 MARGIN_S = 60.0
-"""Results are stored in the order in which they became known, which differs from the order of the heartbeats by less than this."""
+"""Results are stored in the order in which they became known, which differs from the order of the heartbeats
+by less than this.
+"""
 
 
 class HeartbeatFilter(NamedTuple):
     """The conditions of a search for heartbeats.
 
-    An empty text or None matches everything. `begin_wall` and `end_wall` are the Unix times between which a heartbeat was due.
+    An empty text or None matches everything. `begin_wall` and `end_wall` are the Unix times between which a
+    heartbeat was due.
     """
 
     shard: str = ""
@@ -64,7 +67,8 @@ class FoundHeartbeat(NamedTuple):
     def failed(self) -> bool:
         """True if the heartbeat failed on a route that matches.
 
-        A failure that concerns no single route, such as an unacknowledged send, counts only if all routes match.
+        A failure that concerns no single route, such as an unacknowledged send, counts only if all routes
+        match.
         """
         if len(self.routes) == len(self.closed.settled):
             return bool(failures(self.closed))
@@ -96,8 +100,8 @@ def find_heartbeats(
 ) -> FoundHeartbeats:
     """Search the journal for the newest heartbeats that match `wanted`: up to 50 failed ones and 30 others.
 
-    The search ends after `within_s`, even if it is not complete. If the filter has no begin, it covers the ten minutes before the
-    newest heartbeat.
+    The search ends after `within_s`, even if it is not complete. If the filter has no begin, it covers the
+    ten minutes before the newest heartbeat.
     """
     end_at = time.monotonic() + within_s
     if wanted.begin_wall is None and (last := follower.last()) is not None:
@@ -129,7 +133,8 @@ def _newest_first(follower: Follower, wanted: HeartbeatFilter, failed: bool) -> 
     end_wall = inf if wanted.end_wall is None else wanted.end_wall + MARGIN_S
     first, last = follower.positions_between(begin_wall, end_wall)
     position = last + 1
-    # A heartbeat that failed on another route is fine on the wanted ones, so only the search for failures leaves rows out.
+    # A heartbeat that failed on another route is fine on the wanted ones, so only the search for failures
+    # leaves rows out.
     while rows := follower.heartbeats_before(position, ROWS, Closed, failed or None):
         for position, closed in rows:
             if position <= first:

@@ -49,14 +49,18 @@ STREAM_HEADERS = (("cache-control", "no-store"), ("x-accel-buffering", "no"))
 
 
 class PageBug(Exception):
-    """A bug in the process that renders pages. That process reports its place; the supervisor counts it as this exception."""
+    """A bug in the process that renders pages.
+
+    That process reports its place; the supervisor counts it as this exception.
+    """
 
 
 @dataclass(slots=True)
 class PageSite:
-    """The live page of an agent and the pages it links to. Call `run` in the background, and `answer` for each request.
+    """The live page of an agent and the pages it links to.
 
-    `status` returns the agent's present state, `say` gets messages for the operator, and `peers` are the other agents to show.
+    Call `run` in the background, and `answer` for each request. `status` returns the agent's present state,
+    `say` gets messages for the operator, and `peers` are the other agents to show.
     `open_process` is called with `journal`, `say` and `peers`.
     """
 
@@ -111,7 +115,10 @@ class PageSite:
 
 @dataclass(slots=True)
 class _Updates:
-    """The updates of the live page, which all browsers share. While one waits, `run` renders the changing parts once a second."""
+    """The updates of the live page, which all browsers share.
+
+    While one waits, `run` renders the changing parts once a second.
+    """
 
     render: Callable[[], Awaitable[dict[str, str]]]
     """Returns the HTML of each part by the id of its element."""

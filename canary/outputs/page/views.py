@@ -1,7 +1,7 @@
 """Renders the live page and the pages behind it: a cell of its grid, heartbeats, one heartbeat, an incident, a runbook.
 
-All links are relative to the folder of the live page, so that a reverse proxy may serve it below any path. The templates escape
-every text, and the Content-Security-Policy allows only the page's own script.
+All links are relative to the folder of the live page, so that a reverse proxy may serve it below any path.
+The templates escape every text, and the Content-Security-Policy allows only the page's own script.
 """
 
 from collections import Counter
@@ -149,7 +149,10 @@ class Views:
         except ValueError as error:
             return _message(question.status, "Not a valid address", str(error), 400)
         except JournalTimeout:
-            text = f"It took more than {self._search_s:.0f} s. In a terminal, `canary report` and `canary trace` have no time limit."
+            text = (
+                f"It took more than {self._search_s:.0f} s. In a terminal, "
+                "`canary report` and `canary trace` have no time limit."
+            )
             return _message(question.status, "This takes too long", text, 503)
         except JournalError as error:
             return _message(question.status, "The journal cannot be read now", str(error), 503)
@@ -387,7 +390,8 @@ def _incident_lane(incidents: Sequence[Incident], axis: Axis) -> DrawnLane:
 
 
 def _without_delivered(step: ChartStep) -> ChartStep:
-    # The chart of the availability shows them. Here they would be all that is left of a time in which one shard sent nothing.
+    # The chart of the availability shows them. Here they would be all that is left of a time in which one
+    # shard sent nothing.
     verdicts = {name: count for name, count in step.verdicts.items() if name != Verdict.DELIVERED.value}
     return msgspec.structs.replace(step, verdicts=verdicts)
 
@@ -400,7 +404,10 @@ def _step_links(past: PastPeriod, axis: Axis) -> list[StepLink]:
             StepLink(
                 Bar.between(axis.scale, step.begin_wall, end_wall),
                 f"heartbeats?begin={step.begin_wall:.0f}&end={end_wall:.0f}",
-                f"{moment_text(step.begin_wall)} to {clock_text(end_wall)}: {availability_text(step.deliveries)}",
+                (
+                    f"{moment_text(step.begin_wall)} to {clock_text(end_wall)}: "
+                    f"{availability_text(step.deliveries)}"
+                ),
                 step,
             )
         )

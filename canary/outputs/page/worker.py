@@ -1,7 +1,7 @@
 """The process that renders the live page: reads requests from standard input, writes the answers to standard output.
 
-Requests that only need the state of the agent are answered at once. Those that search the journal wait for a thread, so that
-they do not delay the others.
+Requests that only need the state of the agent are answered at once. Those that search the journal wait for a
+thread, so that they do not delay the others.
 
     python -m canary.outputs.page.worker JOURNAL [PEERS]
 
@@ -28,7 +28,9 @@ from canary.outputs.status.fleet_status import FleetAgent
 from canary.supervision import RESTART_MAX_S, supervising
 
 NICE = 10
-"""The priority of the process is lower by this, because an agent that gets too little CPU time cannot judge the chat."""
+"""The priority of the process is lower by this, because an agent that gets too little CPU time cannot judge
+the chat.
+"""
 
 
 def main() -> None:
@@ -74,7 +76,8 @@ def _keep_counting(history: History) -> None:
             history.keep_reading()
         except Exception as error:  # noqa: BLE001 - the charts would stay as they are, without a message
             _report(
-                f"canary: {bug_text(error)}: a bug interrupted the charts of the live page; they are counted again"
+                f"canary: {bug_text(error)}: a bug interrupted the charts of the live page; "
+                "they are counted again"
             )
             time.sleep(RESTART_MAX_S)
 

@@ -1,7 +1,7 @@
 """Adds up the sums and transitions of a period to a `Report`.
 
-`ReportBuilder` takes the journal's sums one by one, so pruning changes no figure, and a month needs no more memory than a minute.
-`timeline.py` builds the timeline.
+`ReportBuilder` takes the journal's sums one by one, so pruning changes no figure, and a month needs no more
+memory than a minute. `timeline.py` builds the timeline.
 """
 
 from collections import Counter, defaultdict
@@ -64,7 +64,10 @@ SAME_TIME_S = 1e-5
 TEXTS_MAX = 50
 """Different texts from outside, such as error messages, that are counted separately."""
 TEXTS_SHOWN = 6
-"""The most frequent texts, which are shown. Few, because each node words the same error with its own address."""
+"""The most frequent texts, which are shown.
+
+Few, because each node words the same error with its own address.
+"""
 TEXT_MAX = 100
 """The most letters of such a text."""
 ROUTES_MAX = 10
@@ -74,7 +77,8 @@ ROUTES_MAX = 10
 class _Texts(Counter[str]):
     """A counter for texts, such as error messages.
 
-    The number of different texts is limited. Further ones are counted together as `others`. Long texts are cut off.
+    The number of different texts is limited. Further ones are counted together as `others`. Long texts are
+    cut off.
     """
 
     def add(self, text: str, times: int = 1) -> None:
@@ -96,9 +100,9 @@ class _Texts(Counter[str]):
 class ReportBuilder:
     """A builder for a report, which counts the events and messages of a period.
 
-    First pass all events to `observe`, in order, until the end of the period. Begin with the oldest known event,
-    because earlier events show the state in which the period began. Then pass the sums of the period to `add`, in order
-    of time and at most `sum_width_s` wide. Then call `report`.
+    First pass all events to `observe`, in order, until the end of the period. Begin with the oldest known
+    event, because earlier events show the state in which the period began. Then pass the sums of the period
+    to `add`, in order of time and at most `sum_width_s` wide. Then call `report`.
     """
 
     def __init__(
@@ -110,8 +114,8 @@ class ReportBuilder:
         narrowest_s: float = 0.0,
         period_s: float = 0.0,
     ) -> None:
-        # The time counts as watched only while deliveries to each of `regions` could be judged. Without `regions`, any
-        # delivery is enough.
+        # The time counts as watched only while deliveries to each of `regions` could be judged. Without
+        # `regions`, any delivery is enough.
         self._shown, self._counted, self._incident = shown, counted, incident
         self._step_s = whole_periods(max(step_width(shown.lasted_s), narrowest_s), period_s)
         self.sum_width_s = max(width for width in (EXACT, MINUTE, HOUR) if width <= self._step_s)
@@ -341,10 +345,13 @@ class ReportBuilder:
 
 
 def incomplete_text(before_wall: float | None) -> str:
-    """Return a sentence, after a space, which says that the figures before this Unix time are incomplete. Empty for None."""
+    """Return a sentence, after a space, which says that the figures before this Unix time are incomplete.
+
+    Empty for None.
+    """
     if before_wall is None:
         return ""
     return (
-        f" Incomplete: an older version of canary deleted heartbeats before {moment_text(before_wall)}, delivered ones first,"
-        " so the figures may be worse than the truth."
+        f" Incomplete: an older version of canary deleted heartbeats before {moment_text(before_wall)}, "
+        "delivered ones first, so the figures may be worse than the truth."
     )

@@ -1,7 +1,7 @@
 """Positions everything that is drawn over time: the axis, lanes, verdicts, latencies and the spans of one heartbeat.
 
-Positions are percentages of the width, so the same drawing fits every screen and all charts share one time axis.
-`charts.html.jinja` contains the markup.
+Positions are percentages of the width, so the same drawing fits every screen and all charts share one time
+axis. `charts.html.jinja` contains the markup.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,7 +35,7 @@ TICKS_MAX = 5
 """Times of day below a chart: as many as fit on a phone."""
 
 
-# --- time as a width -----------------------------------------------------------------------------------------------
+# --- time as a width ----------------------------------------------------------------------------------------
 
 
 class Scale(NamedTuple):
@@ -107,7 +107,10 @@ def time_axis(
     incident: TimeSpan | None = None,
     paged: float | None = None,
 ) -> Axis:
-    """Return the time axis for charts of the period `shown`. The returned object also has the marked times, as bars."""
+    """Return the time axis for charts of the period `shown`.
+
+    The returned object also has the marked times, as bars.
+    """
     scale = Scale(shown)
     return Axis(
         scale,
@@ -118,7 +121,7 @@ def time_axis(
     )
 
 
-# --- lanes ---------------------------------------------------------------------------------------------------------
+# --- lanes --------------------------------------------------------------------------------------------------
 
 
 class DrawnSegment(NamedTuple):
@@ -140,7 +143,10 @@ class DrawnLane(NamedTuple):
 
 
 def draw_lane(lane: TimelineLane, scale: Scale, nodes: Sequence[TimelineLane]) -> DrawnLane:
-    """Return a lane with the position of each bar. `nodes` are the lanes of all nodes, which determine the colour of each build."""
+    """Return a lane with the position of each bar.
+
+    `nodes` are the lanes of all nodes, which determine the colour of each build.
+    """
     return DrawnLane(lane.name, [_segment(segment, scale, nodes) for segment in lane.segments])
 
 
@@ -162,7 +168,10 @@ BUILD_LOOKS = 4
 
 
 def build_looks(nodes: Sequence[TimelineLane]) -> dict[str, int]:
-    """Return a bar style, 0 to 3, for each build in the lanes `nodes`, in the order of appearance. Later builds share style 3."""
+    """Return a bar style, 0 to 3, for each build in the lanes `nodes`, in the order of appearance.
+
+    Later builds share style 3.
+    """
     first: dict[str, float] = {}
     for lane in nodes:
         for segment in lane.segments:
@@ -171,7 +180,7 @@ def build_looks(nodes: Sequence[TimelineLane]) -> dict[str, int]:
     return {build: min(number, BUILD_LOOKS - 1) for number, build in enumerate(ordered)}
 
 
-# --- verdicts over time --------------------------------------------------------------------------------------------
+# --- verdicts over time -------------------------------------------------------------------------------------
 
 
 class VerdictBlock(NamedTuple):
@@ -197,7 +206,10 @@ class VerdictChart(NamedTuple):
 def verdict_chart(
     steps: Sequence[ChartStep], step_s: float, scale: Scale, as_shares: bool = False
 ) -> VerdictChart:
-    """Return a stacked chart of the verdicts, with a column for each step. With `as_shares`, every column has the full height."""
+    """Return a stacked chart of the verdicts, with a column for each step.
+
+    With `as_shares`, every column has the full height.
+    """
     most = max((sum(step.verdicts.values()) for step in steps), default=0)
     totals = {
         verdict.value: total
@@ -240,8 +252,8 @@ def _ways(found: Availability) -> dict[str, float]:
 
 
 def _stack(step: ChartStep, step_s: float, most: int, scale: Scale) -> Iterator[VerdictBlock]:
-    # One block for each verdict that occurred, with the worst on top. `most` is the number of verdicts that fills the
-    # height of the chart.
+    # One block for each verdict that occurred, with the worst on top. `most` is the number of verdicts that
+    # fills the height of the chart.
     bar = Bar.between(scale, step.begin_wall, step.begin_wall + step_s)
     below = 0
     for verdict in reversed(WORST_FIRST):
@@ -254,7 +266,7 @@ def _stack(step: ChartStep, step_s: float, most: int, scale: Scale) -> Iterator[
             )
 
 
-# --- latencies over time -------------------------------------------------------------------------------------------
+# --- latencies over time ------------------------------------------------------------------------------------
 
 
 class _Curve(NamedTuple):
@@ -329,7 +341,7 @@ def _latency_label(seconds: float) -> str:
     return f"{seconds:g} s" if seconds >= 1 else f"{1000 * seconds:g} ms"
 
 
-# --- one heartbeat -------------------------------------------------------------------------------------------------
+# --- one heartbeat ------------------------------------------------------------------------------------------
 
 
 class TraceLink(NamedTuple):
@@ -360,7 +372,10 @@ def draw_heartbeat(closed: Closed, url: str) -> DrawnHeartbeat:
 
 
 def draw_round(probes: Sequence[Probed], url: str, name: str = "") -> DrawnHeartbeat:
-    """Return the same chart for a round of probes. The probe with the id `name` is shown with its steps, as are all that failed."""
+    """Return the same chart for a round of probes.
+
+    The probe with the id `name` is shown with its steps, as are all that failed.
+    """
     link = TraceLink(
         round_of(probes[0].id), trace_id(probes[0].id), url, any(one.has_failed for one in probes)
     )

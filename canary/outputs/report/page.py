@@ -1,7 +1,7 @@
 """Draws a report as one HTML file without scripts or external files, so that it can be mailed, printed, and opened years later.
 
-Some texts come from the shard. The template escapes them, and the page's Content-Security-Policy forbids loading and running
-anything, in case one is missed. `page.html.jinja` holds the wording and the style.
+Some texts come from the shard. The template escapes them, and the page's Content-Security-Policy forbids
+loading and running anything, in case one is missed. `page.html.jinja` holds the wording and the style.
 """
 
 from collections.abc import Sequence
@@ -97,7 +97,7 @@ def _shards_worst_first(report: Report) -> list[str]:
     return sorted({cell.shard for cell in report.cells}, key=lambda shard: (shard not in troubled, shard))
 
 
-# --- what was tried ------------------------------------------------------------------------------------------------
+# --- what was tried -----------------------------------------------------------------------------------------
 
 
 class _DrawnRate(NamedTuple):
@@ -109,7 +109,7 @@ def _feature(feature: Feature) -> _DrawnRate:
     return _DrawnRate(conjunction_text((feature.literal,), Kind.UNDELIVERED), feature.failed)
 
 
-# --- examples ------------------------------------------------------------------------------------------------------
+# --- examples -----------------------------------------------------------------------------------------------
 
 
 def _link(example: ExampleHeartbeat) -> TraceLink:

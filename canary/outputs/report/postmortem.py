@@ -168,7 +168,10 @@ def _evidence(report: Report) -> Iterator[str]:
     for answer, count in tried.answers.items():
         yield f"- the shard's answer to sends, {markdown_text(answer)}: {count}"
     for trouble in report.troubles:
-        yield f"- fault of {'an' if report.agents else 'this'} agent, {markdown_text(trouble.reason)}: {trouble.times} times, {trouble.lasted_s:.1f} s"
+        yield (
+            f"- fault of {'an' if report.agents else 'this'} agent, {markdown_text(trouble.reason)}: "
+            f"{trouble.times} times, {trouble.lasted_s:.1f} s"
+        )
     if tried.unjudged:
         yield f"- deliveries that could not be judged: {tried.unjudged}"
     if tried.worst_routes:

@@ -53,7 +53,9 @@ from canary.outputs.traces.links import jaeger_links
 MARGIN_S = 60.0
 """Seconds shown before and after an incident, to compare with normal operation."""
 LAST_FAILURE_S = 1.0
-"""The figures of an incident count for so long after its last failure, which the clock of another agent may have dated."""
+"""The figures of an incident count for so long after its last failure, which the clock of another agent may
+have dated.
+"""
 EXAMPLES_FROM = 200
 """Heartbeats without a failure among which one that arrived everywhere is searched."""
 SEARCHED_MAX = 2000
@@ -67,8 +69,8 @@ class NothingToReport(Exception):
 def incident_report(journal: JournalRecords, incident: Incident) -> Report:
     """Return a report about an incident and up to 60 s before and after it, as far as the journal still contains that time.
 
-    Its figures count from the first failure to the last, and its charts go on to the resolution. An incident that is not over ends
-    with the last heartbeat in the journal.
+    Its figures count from the first failure to the last, and its charts go on to the resolution. An incident
+    that is not over ends with the last heartbeat in the journal.
     """
     last_wall = max(_last_wall(journal), incident.opened_wall)
     end_wall = last_wall if incident.resolved_wall is None else incident.resolved_wall
@@ -82,7 +84,8 @@ def incident_report(journal: JournalRecords, incident: Incident) -> Report:
     begin_wall = incident.onset_wall - MARGIN_S
     first = next(sums_between(journal, begin_wall, incident.onset_wall, EXACT), None)
     begin_wall = max(begin_wall, (first.begin_wall if first else incident.onset_wall) - 1.0)
-    # The end of the incident is shown too, although no heartbeat may have been due since then, and a span is open at its end.
+    # The end of the incident is shown too, although no heartbeat may have been due since then, and a span is
+    # open at its end.
     shown = TimeSpan(begin_wall, max(end_wall + 1e-3, min(end_wall + MARGIN_S, last_wall)))
     return _with_references(journal, _read(journal, shown, counted, incident), incident)
 
@@ -97,7 +100,10 @@ def _with_references(journal: JournalRecords, report: Report, incident: Incident
 
 
 def last_report(journal: JournalRecords, lasted_s: float) -> Report:
-    """Return a report about the last `lasted_s` seconds of the journal. Raises NothingToReport if no heartbeat was sent in them."""
+    """Return a report about the last `lasted_s` seconds of the journal.
+
+    Raises NothingToReport if no heartbeat was sent in them.
+    """
     end_wall = _last_wall(journal)
     if not end_wall:
         raise NothingToReport("no heartbeat yet")
@@ -111,7 +117,10 @@ def span_report(journal: JournalRecords, span: TimeSpan) -> Report:
 
 
 def find_incident(journal: JournalRecords, name: IncidentId) -> Incident:
-    """Return the incident with the id `name`. If there is none, raises NothingToReport with a list of the latest ones."""
+    """Return the incident with the id `name`.
+
+    If there is none, raises NothingToReport with a list of the latest ones.
+    """
     ids = AlertIds(journal)
     if incident := ids.find(name):
         return incident
@@ -187,8 +196,8 @@ def _count_probes(
 def _examples(
     journal: JournalRecords, counted: TimeSpan, incident: Incident | None
 ) -> list[ExampleHeartbeat]:
-    # Some failed heartbeats and one that arrived everywhere. The failed ones are the incident's own examples. If the
-    # journal no longer has them, they are the first failures of the counted time.
+    # Some failed heartbeats and one that arrived everywhere. The failed ones are the incident's own examples.
+    # If the journal no longer has them, they are the first failures of the counted time.
     named = incident.examples[:EXAMPLES_MAX] if incident else ()
     failed = _examples_named(journal, named)
     if not failed and not (incident and incident.node_ticket):
@@ -203,7 +212,8 @@ def _examples(
 def _first(
     journal: JournalRecords, span: TimeSpan, incident: Incident | None, failed: bool, limit: int
 ) -> list[HeartbeatId]:
-    # Returns up to `limit` heartbeats of each journal, with or without a failure, in the order of their due times.
+    # Returns up to `limit` heartbeats of each journal, with or without a failure, in the order of their due
+    # times.
     period = span.begin_wall, span.end_wall
     heartbeats: list[Heartbeat] = []
     for follower in followers(journal):

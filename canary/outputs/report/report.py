@@ -1,7 +1,8 @@
-"""The data of a report, which `page.py` draws, `postmortem.py` writes and `--json` prints. `reading.py` makes it from a journal.
+"""The data of a report, which `page.py` draws, `postmortem.py` writes and `--json` prints.
 
-Its charts and log cover the whole period that is shown. Its numbers count the heartbeats that were due during the incident, or in the
-whole period if the report is about no incident.
+`reading.py` makes it from a journal. Its charts and log cover the whole period that is shown. Its numbers
+count the heartbeats that were due during the incident, or in the whole period if the report is about no
+incident.
 """
 
 from collections.abc import Iterator
@@ -132,7 +133,10 @@ class ImpactFigure(NamedTuple):
 
 
 class WorstMoment(Struct, frozen=True):
-    """The moment with the lowest availability. `wall` is the Unix time at which its first failed delivery was due."""
+    """The moment with the lowest availability.
+
+    `wall` is the Unix time at which its first failed delivery was due.
+    """
 
     wall: float
     deliveries: Availability
@@ -170,18 +174,28 @@ class Report(Struct, frozen=True):
     agents: tuple[str, ...] = ()
     """The names of the agents, if the report is made from the journals of several."""
     availability: dict[str, Availability] = {}
-    """The deliveries that were due in the counted time, by shard. A report about an incident has only the shards of the incident."""
+    """The deliveries that were due in the counted time, by shard.
+
+    A report about an incident has only the shards of the incident.
+    """
     worst_moment: WorstMoment | None = None
     """None if no delivery failed."""
     incomplete_before_wall: float | None = None
-    """Set if an older version had pruned heartbeats of the counted time before this Unix time. The figures are then too bad."""
+    """Set if an older version had pruned heartbeats of the counted time before this Unix time.
+
+    The figures are then too bad.
+    """
     probes: tuple[ExampleProbe, ...] = ()
-    """Failed probes, if the report is about an incident of a probed function. All its figures then count the probes of that function
-    as heartbeats, and their results as deliveries."""
+    """Failed probes, if the report is about an incident of a probed function. All its figures then count the
+    probes of that function as heartbeats, and their results as deliveries.
+    """
     functions: tuple[FunctionFigures, ...] = ()
     """In a report about a period, the probed functions that failed in it or were not measured."""
     shares: dict[str, float | None] = {}
-    """The availability of each shard, weighted by time. It differs from that of the counts if the period or the plan has changed."""
+    """The availability of each shard, weighted by time.
+
+    It differs from that of the counts if the period or the plan has changed.
+    """
     region_pairs: tuple[PairFigures, ...] = ()
     """`availability` by sending and receiving region, with the latencies."""
     alert_id: str = ""
@@ -202,7 +216,10 @@ class Report(Struct, frozen=True):
 
     @property
     def share(self) -> float | None:
-        """The availability of all shards, each weighted by its deliveries. None if no delivery was measured."""
+        """The availability of all shards, each weighted by its deliveries.
+
+        None if no delivery was measured.
+        """
         if not (due := self.deliveries.due):
             return None
         failed = sum(
@@ -263,7 +280,8 @@ class Report(Struct, frozen=True):
         # The record of an older version has no shares.
         figures = [*self._availability_figures()]
         heartbeats = self.tried.heartbeats
-        # Heartbeats that were not sent are not among these. So `0% affected` would mislead unless all deliveries arrived.
+        # Heartbeats that were not sent are not among these. So `0% affected` would mislead unless all
+        # deliveries arrived.
         if heartbeats.missed or (heartbeats.total and self.deliveries.share == 1):
             sent = f"{heartbeats.missed} of {heartbeats.total} sent"
             name = "heartbeats affected" if self.function == TEXT else "probes failed"
@@ -280,7 +298,10 @@ class Report(Struct, frozen=True):
         note = f"on {', '.join(shards)}"
         if len(shards) > 1:
             lowest = min(shards, key=self._share_of)
-            note = f"of {len(shards)} shards; {lowest} {share_text(self.shares.get(lowest, shards[lowest].share))}"
+            note = (
+                f"of {len(shards)} shards; {lowest} "
+                f"{share_text(self.shares.get(lowest, shards[lowest].share))}"
+            )
         if self.function != TEXT:
             yield ImpactFigure(
                 f"availability of {self.function}",

@@ -50,7 +50,10 @@ class ChartStep(Struct, frozen=True):
 
     @property
     def reach(self) -> float | None:
-        """The share of the judged deliveries, 0 to 1, that arrived in time, or None. `deliveries.share` is the availability."""
+        """The share of the judged deliveries, 0 to 1, that arrived in time, or None.
+
+        `deliveries.share` is the availability.
+        """
         judged = self.judged
         return self.verdicts.get(Verdict.DELIVERED.value, 0) / judged if judged else None
 
@@ -67,7 +70,8 @@ class StepCounts:
     def add(self, verdict: str, latency_s: float | None, is_near: bool, times: int = 1) -> None:
         """Count one delivery `times` times; -1 removes it again.
 
-        `latency_s` is None if it did not arrive. `is_near` means that sender and receiver are in the same region.
+        `latency_s` is None if it did not arrive. `is_near` means that sender and receiver are in the same
+        region.
         """
         self.verdicts[verdict] += times
         if latency_s is not None:
@@ -163,7 +167,8 @@ def result_delay_s(plan: DeliveryPlan | None) -> float:
 def silences(shown: TimeSpan, steps: Sequence[ChartStep], step_s: float) -> list[TimeSpan]:
     """Return the periods within `shown` in which no heartbeat was due, so that the state of the chat is unknown.
 
-    `steps` are the columns of a chart that contain heartbeats, oldest first. Each column covers `step_s` seconds.
+    `steps` are the columns of a chart that contain heartbeats, oldest first. Each column covers `step_s`
+    seconds.
     """
     edges = [shown.begin_wall, *(step.begin_wall for step in steps), shown.end_wall]
     ends = [edges[0], *(step.begin_wall + step_s for step in steps)]

@@ -51,5 +51,6 @@ def _environment() -> Environment:
 
 
 def _printable(value: object) -> object:
-    # Replaces control characters by spaces in plain text. HTML markup and values of other types stay unchanged.
+    # Replaces control characters by spaces in plain text. HTML markup and values of other types stay
+    # unchanged.
     return text.printable(value) if isinstance(value, str) and not isinstance(value, Markup) else value

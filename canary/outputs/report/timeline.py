@@ -1,7 +1,7 @@
 """Builds the timeline of a report from the journal's transitions: lanes to draw, and log entries to read.
 
-Transitions are all events but heartbeats, which `builder.py` counts. Memory is bounded: lanes by the smallest gap that can be
-seen, the log by STORY_ENTRIES_MAX.
+Transitions are all events but heartbeats, which `builder.py` counts. Memory is bounded: lanes by the smallest
+gap that can be seen, the log by STORY_ENTRIES_MAX.
 """
 
 from collections import deque
@@ -32,7 +32,10 @@ from canary.outputs.text import scope_text
 STORY_ENTRIES_MAX = 200
 """Log entries that are kept, of the important ones and of the others each: the first and the last half."""
 GAP_SHARE_MIN = 1 / 400
-"""The narrowest gap between equal segments that is drawn, as a share of the whole time. Narrower ones are not visible."""
+"""The narrowest gap between equal segments that is drawn, as a share of the whole time.
+
+Narrower ones are not visible.
+"""
 TROUBLES_MAX = 50
 """Different faults of the agent that are listed."""
 
@@ -62,7 +65,10 @@ class Segment(Struct, frozen=True):
 
 
 class TimelineLane(Struct, frozen=True):
-    """A row of a timeline: how one thing changed, such as the build of a node. A gap means nothing, or an unknown state."""
+    """A row of a timeline: how one thing changed, such as the build of a node.
+
+    A gap means nothing, or an unknown state.
+    """
 
     name: str
     segments: tuple[Segment, ...]
@@ -79,15 +85,18 @@ class Trouble(Struct, frozen=True):
 MAJOR_MARKS = frozenset(
     {"suspect", "page", "ok", "incident", "recovery", "resolved", "blind", "clock", "learned", "planned"}
 )
-"""The marks of important log entries. They have a limit of their own, so that other entries cannot displace them."""
+"""The marks of important log entries.
+
+They have a limit of their own, so that other entries cannot displace them.
+"""
 
 
 class ReportTimeline:
     """The timeline of a report for the period `shown`: lanes to draw, and log entries to read.
 
-    Pass the events to `observe` in order, and call `finish` after the last one. Include the events from before the period,
-    because they define the state at its beginning. `incident`, if given, gets a lane that shows where the failure occurred, as
-    far as it was known at each time.
+    Pass the events to `observe` in order, and call `finish` after the last one. Include the events from
+    before the period, because they define the state at its beginning. `incident`, if given, gets a lane that
+    shows where the failure occurred, as far as it was known at each time.
     """
 
     def __init__(self, shown: TimeSpan, incident: IncidentId | None) -> None:
@@ -104,9 +113,10 @@ class ReportTimeline:
         self.blind_s = 0.0
 
     def observe(self, event: Transition, agent: str = "") -> bool:
-        """Add the next event. Return False if it is ignored, because a canary attached to the same node and build as before.
+        """Add the next event.
 
-        `agent` names the agent that reported the event. Leave it out if there is only one.
+        Return False if it is ignored, because a canary attached to the same node and build as before. `agent`
+        names the agent that reported the event. Leave it out if there is only one.
         """
         match event:
             case Attached():
@@ -234,7 +244,10 @@ class _Lanes:
     _segments: dict[str, list[Segment]] = field(default_factory=dict)
 
     def become(self, name: str, wall: float, text: str = "", look: str = "") -> None:
-        """Begin a new state of `name` at `wall`. An empty text leaves a gap. A state that only begins again remains one segment."""
+        """Begin a new state of `name` at `wall`.
+
+        An empty text leaves a gap. A state that only begins again remains one segment.
+        """
         if now := self._open.pop(name, None):
             self.add(name, now[0], wall, *now[1:])
         if text:

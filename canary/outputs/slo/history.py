@@ -47,7 +47,8 @@ class _AgentRecord:
     def _last_pause(self, end_wall: float) -> Iterator[Stretch]:
         if not self.phases:
             return
-        # An agent that was killed differs from one that runs only by writing nothing for longer than a period.
+        # An agent that was killed differs from one that runs only by writing nothing for longer than a
+        # period.
         patience_s = PAUSE_MIN_S if self.log.has_ended else self.phases[-1].setup.period_s + SILENCE_S
         if end_wall > self.last_wall + patience_s:
             yield self.last_wall, self.last_wall + PAUSE_MAX_S
@@ -64,7 +65,10 @@ class _AgentRecord:
         ]
 
     def configured(self, subject: WatchedFunction, removed_walls: list[float]) -> Iterator[Stretch]:
-        """Yield the times in which this agent's configuration had the subject. `removed_walls` are the `removals` of all agents."""
+        """Yield the times in which this agent's configuration had the subject.
+
+        `removed_walls` are the `removals` of all agents.
+        """
         for index, phase in enumerate(self.phases):
             if not phase.lists(subject):
                 continue
@@ -91,7 +95,10 @@ class _AgentRecord:
 
 
 class ServiceHistory:
-    """What the journals have recorded about their runs, for one period. The methods return sets of times, as `united` does."""
+    """What the journals have recorded about their runs, for one period.
+
+    The methods return sets of times, as `united` does.
+    """
 
     def __init__(self, journal: JournalRecords, span: TimeSpan) -> None:
         self._agents = [_AgentRecord(follower, span.end_wall) for follower in followers(journal)]

@@ -1,8 +1,8 @@
 """Computes the service levels of a period from the sums of the journal, and judges them by the objectives.
 
-An objective is missed if the watched time falls short of it, however little was watched. It is kept only if enough of the period
-was watched too, from each region. Planned work counts neither as watched nor as not watched, and neither does the time before a
-shard or function was configured, or after it was removed.
+An objective is missed if the watched time falls short of it, however little was watched. It is kept only if
+enough of the period was watched too, from each region. Planned work counts neither as watched nor as not
+watched, and neither does the time before a shard or function was configured, or after it was removed.
 """
 
 from collections import defaultdict
@@ -61,7 +61,8 @@ def level_report(
         journal: the journal of one agent, or those of several.
         period: the time to report.
         objectives: the settings in `[objectives]`.
-        expected: shards that are reported, as not watched, even if they have no delivery. So are the functions that they probe.
+        expected: shards that are reported, as not watched, even if they have no delivery. So are the
+        functions that they probe.
             Those that were not in service during the period are left out.
         only: if not empty, all other shards are left out.
         stored_only: leave out the heartbeats that are not summed yet. That is faster.
@@ -102,7 +103,10 @@ def _level(
     objective: Objectives,
     complete_wall: float,
 ) -> ServiceLevel:
-    """Judge one function of one shard. Before the Unix time `complete_wall`, the journal's sums lack heartbeats."""
+    """Judge one function of one shard.
+
+    Before the Unix time `complete_wall`, the journal's sums lack heartbeats.
+    """
     end_day = ceil(span.end_wall / DAY_S)
     first_day = max(int(span.begin_wall // DAY_S), end_day - DAYS_MAX)
     days = []
@@ -157,7 +161,10 @@ def _level(
 def _uptime(
     sums: Measurements, days: Iterable[int], tally: DeliveryTally, part: Sequence[Stretch], times: LevelTimes
 ) -> Uptime:
-    """Return the uptime of a part of the period. `days` are the numbers of its days that may have failures."""
+    """Return the uptime of a part of the period.
+
+    `days` are the numbers of its days that may have failures.
+    """
     lasted_s, watched_s = length_s(part), length_s(common(part, times.watched))
     measured = common(part, times.measured)
     failed_s = 0.0
@@ -189,7 +196,8 @@ def _is_watched(
 ) -> bool:
     shares = [uptime.watched_s / uptime.lasted_s if uptime.lasted_s > 0 else 0.0]
     shares += [1 - gap.unwatched_s / gap.lasted_s for gap in gaps]
-    # An agent that is often at fault for a few seconds leaves no gap in time, but many deliveries that were not watched.
+    # An agent that is often at fault for a few seconds leaves no gap in time, but many deliveries that were
+    # not watched.
     shares.append(1 - tally.regular.unwatched_share)
     return _reaches(min(shares), objective.watched)
 
@@ -201,7 +209,10 @@ def _result(budgets: Iterable[ErrorBudget | None]) -> ObjectiveResult:
 def _budgets(
     objective: Objectives, uptime: Uptime, tally: DeliveryTally, is_known: bool
 ) -> tuple[ErrorBudget | None, ErrorBudget | None]:
-    """Return the budgets of availability and latency. Without `is_known`, an objective that was reached is not `kept`."""
+    """Return the budgets of availability and latency.
+
+    Without `is_known`, an objective that was reached is not `kept`.
+    """
     availability_budget = None
     if objective.availability:
         availability_budget = _budget(objective.availability, uptime.availability, uptime, is_known)
@@ -231,7 +242,10 @@ def _budget(goal: float, reached: float | None, uptime: Uptime, is_known: bool) 
 
 
 def _fast_share(tally: DeliveryTally, limit_s: float, goal: float) -> float | None:
-    """Return the share of the latencies up to a limit. If some are not known, return the bound that decides the goal, or None."""
+    """Return the share of the latencies up to a limit.
+
+    If some are not known, return the bound that decides the goal, or None.
+    """
     total = tally.latencies.counts.total() + tally.floors.counts.total()
     if not total:
         return None
@@ -243,7 +257,10 @@ def _fast_share(tally: DeliveryTally, limit_s: float, goal: float) -> float | No
 
 
 def _count_within(latencies: LatencyHistogram, limit_s: float) -> float:
-    """Return the count of the latencies up to a limit. The bucket that contains the limit is split in proportion."""
+    """Return the count of the latencies up to a limit.
+
+    The bucket that contains the limit is split in proportion.
+    """
     border = latency_bucket(limit_s)
     below = sum(number for bucket, number in latencies.counts.items() if bucket < border)
     # Bucket n has the latencies from LATENCY_STEP ** n to LATENCY_STEP ** (n + 1).
@@ -254,7 +271,10 @@ def _count_within(latencies: LatencyHistogram, limit_s: float) -> float:
 def _latency_by(
     label: Callable[[SumKey], Label], sums: Measurements, whole: DeliveryTally, uptime: Uptime
 ) -> Iterator[tuple[Label, Latency]]:
-    """Yield the latency for each value of `label`, in sorted order. `whole` and `uptime` are those of all values together."""
+    """Yield the latency for each value of `label`, in sorted order.
+
+    `whole` and `uptime` are those of all values together.
+    """
     parts: defaultdict[Label, list[DeliveryTally]] = defaultdict(list)
     for key, tally in sums.tallies():
         parts[label(key)].append(tally)

@@ -23,7 +23,9 @@ RENEW_S = 60.0
 """The journal is read once in this time, and when an incident opens or ends."""
 
 UNSUMMED_MAX_S = 300.0
-"""Heartbeats that have no sums yet are counted, unless they span more than this: then an older journal is still being summed."""
+"""Heartbeats that have no sums yet are counted, unless they span more than this: then an older journal is
+still being summed.
+"""
 
 
 class ShardMonth(NamedTuple):
@@ -33,7 +35,10 @@ class ShardMonth(NamedTuple):
     """Such as `99.930%` or `not watched`."""
     result: ObjectiveResult
     note: str
-    """What the figure alone would hide, such as `objective missed` or `partly watched`. Empty if there is nothing."""
+    """What the figure alone would hide, such as `objective missed` or `partly watched`.
+
+    Empty if there is nothing.
+    """
     title: str
     """A sentence that explains the figure."""
     watched_s: float
@@ -48,7 +53,10 @@ class _Reading(NamedTuple):
     report: LevelReport
     wall: float
     failing: set[tuple[str, str]]
-    """The shards and functions that fail now. A month's figure hardly shows its first minutes, so they are marked."""
+    """The shards and functions that fail now.
+
+    A month's figure hardly shows its first minutes, so they are marked.
+    """
 
 
 class RecentLevels:
@@ -63,7 +71,10 @@ class RecentLevels:
         self._latest: _Reading | None = None
 
     def months(self, status: AgentStatus) -> dict[str, ShardMonth]:
-        """Return the figure of each shard. There is none while the journal cannot be read, so that the live page still works."""
+        """Return the figure of each shard.
+
+        There is none while the journal cannot be read, so that the live page still works.
+        """
         try:
             reading = self._read(status)
         except JournalError:
@@ -73,7 +84,10 @@ class RecentLevels:
             if level.function == TEXT:
                 text, notes, result = short_result([level], reading.failing)
                 watched = duration_text(level.uptime.watched_s)
-                title = f"Text messages that arrived in time, in the {watched} that were watched in the last {DAYS} days."
+                title = (
+                    f"Text messages that arrived in time, in the {watched} that were watched in the "
+                    f"last {DAYS} days."
+                )
                 months[level.shard] = ShardMonth(
                     text, result, ", ".join(notes), title, level.uptime.watched_s
                 )
@@ -84,9 +98,10 @@ class RecentLevels:
         return render_page(self._read(status).report)
 
     def badge(self, status: AgentStatus, shard: str = "", function: str = "") -> str:
-        """Return the badge of one shard and function as SVG. Without `shard`, it shows the worst one; without `function`, text messages.
+        """Return the badge of one shard and function as SVG.
 
-        Raises NothingToReport for an unknown name, and JournalError.
+        Without `shard`, it shows the worst one; without `function`, text messages. Raises NothingToReport for
+        an unknown name, and JournalError.
         """
         reading = self._read(status)
         # A shard that was removed is not part of the present service.

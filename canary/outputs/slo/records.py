@@ -1,4 +1,7 @@
-"""The service levels of a period, as `canary report --json` prints them. Shares are from 0 to 1, and None means not measured."""
+"""The service levels of a period, as `canary report --json` prints them.
+
+Shares are from 0 to 1, and None means not measured.
+"""
 
 from collections.abc import Iterable
 
@@ -34,7 +37,9 @@ class Uptime(Struct, frozen=True):
     availability: float | None
     """Weighted by time, so it may differ from the share of the `deliveries`."""
     down_s: float
-    """The watched time, weighted by the share of the deliveries that failed: two minutes in which half of them failed count as one."""
+    """The watched time, weighted by the share of the deliveries that failed: two minutes in which half of
+    them failed count as one.
+    """
 
 
 class ErrorBudget(Struct, frozen=True):
@@ -92,7 +97,10 @@ class Day(Struct, frozen=True):
 
 
 class ServiceLevel(Struct, frozen=True):
-    """How one function of one shard served during a period. Planned work is left out of all fields but `planned`."""
+    """How one function of one shard served during a period.
+
+    Planned work is left out of all fields but `planned`.
+    """
 
     shard: str
     function: str
@@ -112,7 +120,10 @@ class ServiceLevel(Struct, frozen=True):
     days: tuple[Day, ...]
     region_gaps: tuple[RegionGap, ...] = ()
     unconfigured_s: float = 0.0
-    """The time of the period before it was added to the configuration, or after it was removed. It counts in no other field."""
+    """The time of the period before it was added to the configuration, or after it was removed.
+
+    It counts in no other field.
+    """
 
     @property
     def is_empty(self) -> bool:

@@ -38,7 +38,10 @@ BADGE_COLOURS = {
     ObjectiveResult.NO_OBJECTIVE: "#0b57c2",
 }
 LETTER_PX, MARGIN_PX = 6.6, 6
-"""The mean width of a letter in a badge, and the space beside a text. SVG fits the text to the width that results."""
+"""The mean width of a letter in a badge, and the space beside a text.
+
+SVG fits the text to the width that results.
+"""
 
 
 class _Fold(NamedTuple):
@@ -118,7 +121,8 @@ def render_markdown(report: LevelReport) -> str:
 def render_badge(label: str, levels: Sequence[ServiceLevel], failing: Failing = ()) -> str:
     """Return an SVG image with the lowest availability of the levels.
 
-    It is green only if all of them kept their objectives, each probed function was measured, and none is in `failing`.
+    It is green only if all of them kept their objectives, each probed function was measured, and none is in
+    `failing`.
     """
     figure, notes, result = short_result(levels, failing)
     value = ", ".join([figure, *notes])

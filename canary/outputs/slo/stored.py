@@ -19,7 +19,10 @@ def objectives_note(objectives: Objectives) -> Mapping[str, object]:
 
 
 def stored_objectives(journal: JournalRecords) -> tuple[Objectives, tuple[str, ...]]:
-    """Return the objectives and the configured shards of the agent's last run. Of several journals, the first with objectives counts."""
+    """Return the objectives and the configured shards of the agent's last run.
+
+    Of several journals, the first with objectives counts.
+    """
     for follower in followers(journal):
         if (objectives := follower.notes(NOTE, Objectives).get("")) and objectives.is_set:
             return objectives, known_shards(follower)

@@ -54,7 +54,10 @@ class LevelTimes(NamedTuple):
 
 
 class PeriodSums:
-    """The sums of a period by shard and function. Those that must be reported are there even if they are empty."""
+    """The sums of a period by shard and function.
+
+    Those that must be reported are there even if they are empty.
+    """
 
     def __init__(
         self,
@@ -108,7 +111,8 @@ class PeriodSums:
         measured = without(sums.measured(), self._stopped(subject))
         configured = self._history.in_service(subject)
         if configured is None:
-            # An older version recorded only its last configuration. What that lacks was removed after its last delivery.
+            # An older version recorded only its last configuration. What that lacks was removed after its
+            # last delivery.
             if subject.function == TEXT:
                 is_present = not self._expected or subject.shard in self._expected
             else:

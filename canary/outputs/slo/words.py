@@ -1,4 +1,7 @@
-"""The words and tables of a report on service levels. The HTML page and the Markdown document show the same."""
+"""The words and tables of a report on service levels.
+
+The HTML page and the Markdown document show the same.
+"""
 
 from collections.abc import Iterator, Sequence
 from math import floor
@@ -36,7 +39,8 @@ class ReportTable(NamedTuple):
 def exact_share_text(share: float | None, objective: float | None = None) -> str:
     """Return a share in per cent with three decimals, or with one more than the objective has: `99.950%`.
 
-    It is rounded down, so that a missed objective never looks kept, and only a time without a failure has 100%.
+    It is rounded down, so that a missed objective never looks kept, and only a time without a failure has
+    100%.
     """
     if share is None:
         return "unknown"
@@ -44,7 +48,8 @@ def exact_share_text(share: float | None, objective: float | None = None) -> str
         return "100%"
     _, _, objective_decimals = goal_text(objective or 0.0).removesuffix("%").partition(".")
     decimals = max(3, len(objective_decimals) + 1)
-    # The share is counted in units of its last decimal. `round` removes the error of floats, which `floor` would enlarge.
+    # The share is counted in units of its last decimal. `round` removes the error of floats, which `floor`
+    # would enlarge.
     units_in_whole = 100 * 10**decimals
     units = min(floor(round(share * units_in_whole, 6)), units_in_whole - 1)
     return f"{units / 10**decimals:.{decimals}f}%"
@@ -222,7 +227,10 @@ def _share_cells(incident: IncidentTimes) -> list[str]:
 
 
 def _incidents(report: LevelReport) -> ReportTable:
-    note = f"{len(report.incidents)} in this period. Each lasted from its first failure to its last. Times count from the onset."
+    note = (
+        f"{len(report.incidents)} in this period. Each lasted from its first failure to its last. "
+        "Times count from the onset."
+    )
     pages = [incident for incident in report.incidents if not incident.is_ticket]
     note += _median_sentence("page", [incident.to_page_s for incident in pages])
     note += _median_sentence("resolve", [incident.to_resolve_s for incident in report.incidents])
@@ -270,7 +278,10 @@ def _to_resolve_text(incident: IncidentTimes) -> str:
 
 
 def _median_sentence(what: str, times_s: list[float | None]) -> str:
-    """Return a sentence, after a space, with the median of the known times. Empty if there are fewer than two."""
+    """Return a sentence, after a space, with the median of the known times.
+
+    Empty if there are fewer than two.
+    """
     known_s = [time_s for time_s in times_s if time_s is not None]
     return f" Median time to {what}: {duration_text(median(known_s))}." if len(known_s) > 1 else ""
 
@@ -308,7 +319,10 @@ LATENCY_HEAD = ("p50", "p95", "p99", "delivered", "availability")
 def _region_pairs(report: LevelReport) -> ReportTable:
     return ReportTable(
         "Latency by region pair",
-        "Of the delivered heartbeats, from their intended send time. It is unknown while the clocks of two agents are in doubt.",
+        (
+            "Of the delivered heartbeats, from their intended send time. "
+            "It is unknown while the clocks of two agents are in doubt."
+        ),
         ("shard", "function", "from", "to", *LATENCY_HEAD),
         [
             (level.shard, level.function, pair.sender_region, pair.receiver_region, *_cells(pair.latency))

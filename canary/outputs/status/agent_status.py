@@ -75,7 +75,10 @@ class CellStatus(Struct, frozen=True):
     receiver_region: str
     receiver_node: str
     reach: float | None
-    """The share of the last heartbeats that arrived in time, 0 to 1. None if there is no current result, as without a session."""
+    """The share of the last heartbeats that arrived in time, 0 to 1.
+
+    None if there is no current result, as without a session.
+    """
     latency_s: float | None = None
     """This and the next three fields are those of `CellReading`."""
     usual_s: float | None = None
@@ -106,8 +109,9 @@ class LatencyStatus(Struct, frozen=True):
     p50_s: float
     p99_s: float
     error_s: float | None = 0.0
-    """The largest error of both, if the senders run in other agents: their machines have clocks of their own. None: the clocks
-    cannot be compared, so the latencies count from the fastest delivery."""
+    """The largest error of both, if the senders run in other agents: their machines have clocks of their own.
+    None: the clocks cannot be compared, so the latencies count from the fastest delivery.
+    """
     p95_s: float | None = None
     """None in earlier versions."""
 
@@ -170,11 +174,17 @@ class AlertStatus(Struct, frozen=True):
     is_open: bool = True
     """False if the incident has ended for this agent."""
     ended_for: tuple[str, ...] | None = None
-    """None until the agent has ended the alert. Then the ids of the peers' alerts that need no end of their own."""
+    """None until the agent has ended the alert.
+
+    Then the ids of the peers' alerts that need no end of their own.
+    """
 
 
 class AgentStatus(Struct, frozen=True):
-    """The state of an agent: whether it works, the state of each shard, and the open incidents. All times are Unix times."""
+    """The state of an agent: whether it works, the state of each shard, and the open incidents.
+
+    All times are Unix times.
+    """
 
     fleet: str
     agent: str
@@ -186,8 +196,10 @@ class AgentStatus(Struct, frozen=True):
     wall: float
     """When this was written."""
     state: str
-    """The gravest of: `page`, `blind` (a fault of its own keeps it from judging), `stopped` (it sends no heartbeats), `ticket`
-    (a function fails that wakes no one), `suspect`, `unknown` (not everything can be judged now), `ok`."""
+    """The gravest of: `page`, `blind` (a fault of its own keeps it from judging), `stopped` (it sends no
+    heartbeats), `ticket` (a function fails that wakes no one), `suspect`, `unknown` (not everything can be
+    judged now), `ok`.
+    """
     text: str
     """The state as a sentence."""
     sent: int
@@ -229,7 +241,10 @@ class AgentStatus(Struct, frozen=True):
     failing_parts: tuple[str, ...] = ()
     """The parts of the agent that a bug has interrupted in the last minute. With any, `state` is not `ok`."""
     id: str = ""
-    """Distinguishes it from all other agents, also on one host. A restart keeps it. Empty in earlier versions."""
+    """Distinguishes it from all other agents, also on one host.
+
+    A restart keeps it. Empty in earlier versions.
+    """
     only_shards: tuple[str, ...] = ()
     """The shards that it watches, if its regions watch further ones. Else empty."""
     is_recovering: bool = False
@@ -243,7 +258,10 @@ class AgentStatus(Struct, frozen=True):
     ended_incidents: tuple[Incident, ...] = ()
     """Its latest resolved incidents, for its peers."""
     agent_acknowledgements: tuple[Acknowledgement, ...] = ()
-    """As `acknowledgements`, for alerts about agents. These have no `state`, which released versions require there."""
+    """As `acknowledgements`, for alerts about agents.
+
+    These have no `state`, which released versions require there.
+    """
     maintenance_windows: tuple[MaintenanceWindow, ...] = ()
     """All windows in its journal, also planned and ended ones, for its peers."""
     region_pairs: tuple[RegionPairStatus, ...] = ()
@@ -260,7 +278,10 @@ class AgentStatus(Struct, frozen=True):
 
     @property
     def shown_state(self) -> str:
-        """The state for people. Unlike `state`, it is not `page` or `ticket` for incidents that are recovering."""
+        """The state for people.
+
+        Unlike `state`, it is not `page` or `ticket` for incidents that are recovering.
+        """
         if self.is_starting and self.state == UNKNOWN_STATE:
             return STARTING
         has_failing_text = any(shard.state == PAGE and not shard.is_recovering for shard in self.shards)
@@ -335,7 +356,10 @@ class AgentFacts:
 
 
 def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str) -> AgentStatus:
-    """Return the state of an agent at the Unix time `wall`. `problem` is why it sends no heartbeats, or empty if it does."""
+    """Return the state of an agent at the Unix time `wall`.
+
+    `problem` is why it sends no heartbeats, or empty if it does.
+    """
     rates, recent = state.rates(), state.availability.recent(state.now)
     deliveries = by_shard(recent)
     shown = dict.fromkeys(_planned_places(about, state), CellReading()) | state.readings()
@@ -432,7 +456,8 @@ def _silent_nodes(about: AgentFacts, state: LiveState, shard: str) -> list[str]:
 
 
 def _node(canary: Canary, state: LiveState) -> str:
-    # The node that serves a canary, or served it last. A node that has never answered has its configured name.
+    # The node that serves a canary, or served it last. A node that has never answered has its configured
+    # name.
     return state.last_nodes.get(canary.name) or canary.node
 
 
@@ -520,8 +545,8 @@ def shard_state(
 ) -> tuple[str, str]:
     """Return the state of the shard `name` as one word, and as a sentence without an end.
 
-    `rates` is the result of `state.rates()`, `recent` the shard's deliveries of the last seconds, and `silent` its nodes with
-    which no canary has a session.
+    `rates` is the result of `state.rates()`, `recent` the shard's deliveries of the last seconds, and
+    `silent` its nodes with which no canary has a session.
     """
     # An incident that an earlier run opened is still open although this run has raised no alarm.
     tier = state.tiers.get(name, Tier.OK)
@@ -576,8 +601,9 @@ def overall_state(
 ) -> tuple[str, str]:
     """Return the state of an agent as one word, such as `page`, and a sentence about it.
 
-    `shards` has the state of each shard. `problem` is why the agent sends no heartbeats, or empty if it does. `functions` is the
-    result of `state.functions()`, and `failing_parts` that of `Supervisor.failing_parts()`.
+    `shards` has the state of each shard. `problem` is why the agent sends no heartbeats, or empty if it does.
+    `functions` is the result of `state.functions()`, and `failing_parts` that of
+    `Supervisor.failing_parts()`.
     """
     word, text = _measured_state(state, shards, problem, functions)
     if word == OK and state.has_one_account:

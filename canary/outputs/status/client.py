@@ -51,8 +51,8 @@ async def ask_agents(
 ) -> list[AgentAnswer]:
     """Ask the agents at these URLs for their state, and return the answers in the same order.
 
-    If an agent does not answer, its item contains the reason. Without `tls`, the authorities of the system are trusted.
-    Each agent has `within_s` to answer.
+    If an agent does not answer, its item contains the reason. Without `tls`, the authorities of the system
+    are trusted. Each agent has `within_s` to answer.
     """
     answers: dict[int, AgentAnswer] = {}
     limit = trio.CapacityLimiter(AT_ONCE)
@@ -124,8 +124,8 @@ async def _read(client: httpx.AsyncClient, address: httpx.URL, shown: str) -> Ag
 
 
 def _texts_of(status: AgentStatus) -> list[str]:
-    # Raises for a value of the right type that cannot be shown, such as a time in the year 10**20. One such answer must
-    # not hide those of the other agents.
+    # Raises for a value of the right type that cannot be shown, such as a time in the year 10**20. One such
+    # answer must not hide those of the other agents.
     texts = [moment_text(status.wall), moment_text(status.started_wall), *status.notes]
     texts += [share_text(reach) for reach in (status.reach, *(pair.reach for pair in status.pairs))]
     texts += [share_text(pair.reach) for pair in status.region_pairs]

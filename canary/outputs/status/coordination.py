@@ -1,4 +1,7 @@
-"""The parts of an agent's status from which the agents of a fleet agree on their alerts. All times are Unix times."""
+"""The parts of an agent's status from which the agents of a fleet agree on their alerts.
+
+All times are Unix times.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 
@@ -36,7 +39,10 @@ class Thread(Struct, frozen=True):
     installation: str = ""
     """`AgentStatus.id` of that agent. Empty if an earlier version sent the first message."""
     absence_wall: float | None = None
-    """For a silent agent, when the alert was opened. It tells the absences of one agent apart, which share a subject."""
+    """For a silent agent, when the alert was opened.
+
+    It tells the absences of one agent apart, which share a subject.
+    """
 
     @property
     def name(self) -> str:

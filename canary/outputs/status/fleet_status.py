@@ -43,7 +43,10 @@ class FleetAgent:
     problem: str = ""
     """Why it does not answer. Empty if it does, and until the first request has ended."""
     last_known: PeerStatus | None = None
-    """What the agent that serves the page knows about it. That includes an agent that died before the page was opened."""
+    """What the agent that serves the page knows about it.
+
+    That includes an agent that died before the page was opened.
+    """
 
     @property
     def current(self) -> AgentStatus | None:
@@ -127,7 +130,10 @@ class FleetStatus:
 
 
 def fleet_status(own: AgentStatus, peers: Iterable[FleetAgent]) -> FleetStatus:
-    """Return the state of the fleet. `peers` may include this agent, and one agent under several addresses."""
+    """Return the state of the fleet.
+
+    `peers` may include this agent, and one agent under several addresses.
+    """
     agents = sorted(_distinct(own, peers), key=lambda agent: (_rank(agent.state), agent.name))
     incidents = fleet_incidents(agents)
     rows = _rows(agents)
@@ -137,7 +143,10 @@ def fleet_status(own: AgentStatus, peers: Iterable[FleetAgent]) -> FleetStatus:
 
 
 def fleet_incidents(agents: Iterable[FleetAgent]) -> list[FleetIncident]:
-    """Return the open incidents of the agents that answer. One that several of them report is returned once."""
+    """Return the open incidents of the agents that answer.
+
+    One that several of them report is returned once.
+    """
     by_url = {agent.url: agent for agent in agents}
     records: list[AgentIncident] = []
     unmerged: list[FleetIncident] = []
@@ -197,7 +206,8 @@ def _distinct(own: AgentStatus, peers: Iterable[FleetAgent]) -> Iterable[FleetAg
 
 
 def _identity(status: AgentStatus) -> object:
-    # Earlier versions have no id. The time of the start would not do, because a reload changes it between two answers.
+    # Earlier versions have no id. The time of the start would not do, because a reload changes it between two
+    # answers.
     return status.id or (status.agent, status.place, tuple(shard.name for shard in status.shards))
 
 

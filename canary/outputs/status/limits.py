@@ -1,6 +1,7 @@
-"""The limits of another agent's status. Below them, reading it and showing it on the live page take little time.
+"""The limits of another agent's status.
 
-A limit of the bytes is not enough: a short status can name many shards and many regions, and the page has a cell for each pair.
+Below them, reading it and showing it on the live page take little time. A limit of the bytes is not enough: a
+short status can name many shards and many regions, and the page has a cell for each pair.
 """
 
 from collections.abc import Sequence
@@ -16,7 +17,10 @@ PEERS_MAX = 500
 ITEMS_MAX = 5_000
 """The most items in any other list but `cells`, and the most pairs of a shard and a region."""
 RULES_MAX, ALL_RULES_MAX = 50, 2_000
-"""The most rules in the scope of one incident, and in all together. A real scope has a few, and wording one takes 50 us."""
+"""The most rules in the scope of one incident, and in all together.
+
+A real scope has a few, and wording one takes 50 us.
+"""
 REGION_PAIRS_MAX = 20_000
 """The most pairs of regions on all shards. Each has a delivery in every period: more than an agent judges."""
 CONDITIONS_MAX = 1_000
@@ -25,7 +29,8 @@ DETAILS_MAX = 100_000
 """The most conditions, names of nodes, deploys and other details in all incidents together."""
 
 MERGED_MAX, MERGED_DETAILS_MAX = 50, 2_000
-"""The most incidents of one agent that are compared with those of the others, and the most details in them together.
+"""The most incidents of one agent that are compared with those of the others, and the most details in them
+together.
 
 The comparison takes quadratic time. Further incidents count as seen by that agent alone.
 """
@@ -106,7 +111,8 @@ def details_of(incident: Incident) -> int:
 
 
 def _names(status: AgentStatus) -> list[str]:
-    # These come from the peer's configuration. Names from the chat may have any length, and are cut where they are shown.
+    # These come from the peer's configuration. Names from the chat may have any length, and are cut where
+    # they are shown.
     names = [status.fleet, status.instance, status.id, *status.regions, *status.only_shards]
     names += [shard.name for shard in status.shards]
     names += [pair.receiver_region for pair in status.pairs]

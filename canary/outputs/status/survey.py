@@ -21,7 +21,10 @@ STALE_S = PAUSE_S + 2 * ANSWER_S
 
 
 class PeerSurvey:
-    """The latest answers of the agents at `urls`. One thread calls `run`, and any thread may call `latest`."""
+    """The latest answers of the agents at `urls`.
+
+    One thread calls `run`, and any thread may call `latest`.
+    """
 
     def __init__(self, fleet: str, urls: Sequence[str], tls: ssl.SSLContext | None = None) -> None:
         self._fleet, self._tls = fleet, tls
@@ -29,7 +32,10 @@ class PeerSurvey:
         """URL -> when its last request ended, and what is known of the agent since then."""
 
     def latest(self) -> list[FleetAgent]:
-        """Return each peer with its latest answer. A peer whose answer is older than STALE_S has a problem."""
+        """Return each peer with its latest answer.
+
+        A peer whose answer is older than STALE_S has a problem.
+        """
         oldest_at = monotonic() - STALE_S
         agents = []
         for answered_at, agent in self._known.values():
@@ -54,7 +60,10 @@ class PeerSurvey:
 
 
 def _after_answer(before: FleetAgent, answer: AgentAnswer, fleet: str) -> FleetAgent:
-    """Return what is known of an agent after a request. An agent of another fleet counts as one that does not answer."""
+    """Return what is known of an agent after a request.
+
+    An agent of another fleet counts as one that does not answer.
+    """
     if answer.status is None:
         return FleetAgent(before.url, before.status, answer.problem)
     if answer.status.fleet != fleet:

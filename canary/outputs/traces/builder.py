@@ -2,10 +2,10 @@
 
 Six details are for Jaeger's pages, as of version 2.13:
 
-* Jaeger returns the spans of a trace in random order, and its pages sort the children of a span by their start in
-  microseconds. So no two of them start in the same microsecond.
-* Jaeger adds a clock-skew warning to a child that begins before its parent, and to one that is shorter than its parent
-  and ends after it (`calculateSkew` in `cmd/query/app/querysvc/internal/adjuster/clockskew.go`).
+* Jaeger returns the spans of a trace in random order, and its pages sort the children of a span by their
+  start in microseconds. So no two of them start in the same microsecond.
+* Jaeger adds a clock-skew warning to a child that begins before its parent, and to one that is shorter than
+  its parent and ends after it (`calculateSkew` in `cmd/query/app/querysvc/internal/adjuster/clockskew.go`).
   So a summary that is added later begins with the root, and lasts longer.
 * Jaeger adds a warning to a span without a duration.
 * A row shows `peer.service` only if the span is of the kind `client` and has no children.
@@ -42,8 +42,10 @@ from canary.outputs.traces.links import service_of
 from canary.outputs.traces.spans import AUDIT, LEAK, RECEIVE, ROOT, SEND, WORST_FIRST, Attributes, SpanType
 
 SPREAD_US = 1000
-"""Agents that receive the same heartbeat do not know each other's spans. So that these do not begin in the same microsecond, nor
-before `send`, each is delayed by this and by up to as much again, which follows from its id."""
+"""Agents that receive the same heartbeat do not know each other's spans. So that these do not begin in the
+same microsecond, nor before `send`, each is delayed by this and by up to as much again, which follows from
+its id.
+"""
 
 SERVER_CLOCK_ERROR_MAX_S = 60.0
 """If the begin of a server's span differs by more from the time of the send, it is ignored."""
@@ -67,9 +69,9 @@ _NO_REACH = UNJUDGED | {Verdict.REJECTED}
 def spans_of(closed: Closed, author: Author, deploys: Deploys | None = None) -> list[ReadableSpan]:
     """Return the spans that the agent `author` adds to the trace of a heartbeat, the root first.
 
-    All ids follow from the heartbeat's id, so the spans of all agents form one trace. Only the sending agent adds the root.
-    Another agent adds a summary span if it saw a failed or slow delivery. That is below the root if the root
-    is known to show a failure, and otherwise a root itself.
+    All ids follow from the heartbeat's id, so the spans of all agents form one trace. Only the sending agent
+    adds the root. Another agent adds a summary span if it saw a failed or slow delivery. That is below the
+    root if the root is known to show a failure, and otherwise a root itself.
     """
     is_sender = not closed.remote
     builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary(closed))
@@ -93,8 +95,8 @@ def spans_since(
 ) -> list[ReadableSpan]:
     """Return the spans to add to a trace after the heartbeat's result has changed from `before`, as by a late arrival.
 
-    The first span sums up the new result, because the root was exported with the old one. The others are the routes whose
-    verdict or flags changed, with new span ids, and later lookups and leaks.
+    The first span sums up the new result, because the root was exported with the old one. The others are the
+    routes whose verdict or flags changed, with new span ids, and later lookups and leaks.
     """
     builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary=True)
     builder.is_below_root = not closed.remote and any(one.verdict in FAILED for one in before.settled)
@@ -114,8 +116,8 @@ def spans_since(
 
 @dataclass(slots=True)
 class _TraceBuilder:
-    # Times ending in `_us` are Unix times in microseconds. All other spans must be built before `top`, which lasts as long
-    # as they do.
+    # Times ending in `_us` are Unix times in microseconds. All other spans must be built before `top`, which
+    # lasts as long as they do.
 
     closed: Closed
     author: Author

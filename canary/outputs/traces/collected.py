@@ -1,6 +1,7 @@
-"""Decides whether an output links to a trace: only while the collector accepts traces. Otherwise it names `canary trace`.
+"""Decides whether an output links to a trace: only while the collector accepts traces.
 
-The trace exporter notes in the journal whether the collector accepted its last request, so an output never waits for the collector.
+Otherwise it names `canary trace`. The trace exporter notes in the journal whether the collector accepted its
+last request, so an output never waits for the collector.
 This module does not import trio, so that `canary incidents` starts fast.
 """
 
@@ -21,20 +22,26 @@ NOTE = "traces.accepted"
 """Name of the exporter's note in the journal."""
 
 NOT_TRIED = {NOTE: False}
-"""The note of an agent that starts. In its first seconds it links to no trace, because the collector may have ended meanwhile."""
+"""The note of an agent that starts.
+
+In its first seconds it links to no trace, because the collector may have ended meanwhile.
+"""
 
 
 def has_collector(journal: Follower) -> bool:
     """Return True if the collector accepted the last request of the agent's exporter.
 
-    Also returns True for the journal of an earlier version, which has no note. Its cursors show which traces were
-    accepted.
+    Also returns True for the journal of an earlier version, which has no note. Its cursors show which traces
+    were accepted.
     """
     return journal.notes(NOTE, bool).get("", True)
 
 
 def note_collector(journal: Follower, accepts: bool) -> None:
-    """Note in the journal whether the collector accepts traces. Raises JournalUnwritable if the disk refuses the write."""
+    """Note in the journal whether the collector accepts traces.
+
+    Raises JournalUnwritable if the disk refuses the write.
+    """
     # Most requests have the same result as the one before, and reading costs less than writing.
     if journal.notes(NOTE, bool).get("") is not accepts:
         journal.write_notes({NOTE: accepts})

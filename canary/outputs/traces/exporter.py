@@ -1,16 +1,17 @@
-"""Exports traces from the journal to an OTLP collector, over HTTP or gRPC. Each heartbeat is one trace, as is each round of probes and each attempt.
+"""Exports traces from the journal to an OTLP collector, over HTTP or gRPC.
 
-This is a process of its own that reads the journal and keeps its cursors there. A collector that is slow or down
-therefore delays traces but loses none, and encoding spans takes no time from the agent. `process.py` runs it beside
-an agent. By hand:
+Each heartbeat is one trace, as is each round of probes and each attempt. This is a process of its own that
+reads the journal and keeps its cursors there. A collector that is slow or down therefore delays traces but
+loses none, and encoding spans takes no time from the agent. `process.py` runs it beside an agent. By hand:
 
     python -m canary.outputs.traces.exporter --journal PATH [--endpoint URL] [--protocol grpc]
         [--successes SHARE] [--short-names] [--until-drained]
 
 Without --until-drained it runs until SIGTERM or Ctrl-C and then makes a last attempt.
 
-The OTEL_EXPORTER_OTLP_* variables apply. Headers from them are never printed, because they may hold secrets. Other users
-of the machine can read the arguments of a process, so give an endpoint that contains a key as OTEL_EXPORTER_OTLP_ENDPOINT.
+The OTEL_EXPORTER_OTLP_* variables apply. Headers from them are never printed, because they may hold secrets.
+Other users of the machine can read the arguments of a process, so give an endpoint that contains a key as
+OTEL_EXPORTER_OTLP_ENDPOINT.
 """
 
 import argparse
@@ -71,7 +72,10 @@ BACKOFF_FIRST_S, BACKOFF_MAX_S = 1.0, 30.0
 """First and longest pause after a failed export."""
 
 RETRY_AFTER_MAX_S = 60.0
-"""Longest pause that a collector can ask for. It may ask for hours, and failed heartbeats must appear soon after an outage."""
+"""Longest pause that a collector can ask for.
+
+It may ask for hours, and failed heartbeats must appear soon after an outage.
+"""
 
 PROBE_EVERY_S = 30.0
 """After this time without a request, an empty one finds out whether the collector still accepts traces."""
@@ -111,8 +115,8 @@ class _Batch:
     def settle(self, spans: int, refused: int) -> None:
         """Record that the next `spans` spans were answered, and that `refused` of them were refused.
 
-        A partial success does not name the spans. The first rows of the request then stand for the refused ones, one for
-        each span.
+        A partial success does not name the spans. The first rows of the request then stand for the refused
+        ones, one for each span.
         """
         first, self.settled = self.settled, self.settled + spans
         rows = [row.position for row in self.rows if row.begin < self.settled and row.end > first]
@@ -133,7 +137,10 @@ class _Track:
     position: int
     """Everything up to here is exported. The saved cursor may be behind, if the disk was full."""
     unstarted: str = ""
-    """What the cursor will follow, while there was no row for it. A fleet without probes has no such cursor in its metrics."""
+    """What the cursor will follow, while there was no row for it.
+
+    A fleet without probes has no such cursor in its metrics.
+    """
     given_up: int = 0
     """Traces with refused spans since the cursor was last saved."""
     batch: _Batch | None = None
@@ -180,7 +187,10 @@ class Exporter:
         self._examples = ExampleSpans(self.journal, self._deploys)
 
     def run(self, until_drained: bool) -> bool:
-        """Send traces until `stop` is set or, with `until_drained`, until all are sent. Return whether all were sent."""
+        """Send traces until `stop` is set or, with `until_drained`, until all are sent.
+
+        Return whether all were sent.
+        """
         self._tracks = self._start()
         try:
             while True:
@@ -200,7 +210,8 @@ class Exporter:
             self._report_refusals()
 
     def _start(self) -> list["_Track"]:
-        # Earlier versions had one cursor for all heartbeats; the cursor for failures then starts at its position.
+        # Earlier versions had one cursor for all heartbeats; the cursor for failures then starts at its
+        # position.
         first = self.journal.cursor(CURSOR)
         try:
             failed = self.journal.start_cursor(FAILED_CURSOR, "failures", first)
@@ -270,8 +281,8 @@ class Exporter:
             self.say(f"{bug}: because of this bug, some traces are not exported; the journal counts them")
 
     def _wait(self, busy: bool) -> None:
-        # After a failure the pause grows exponentially up to BACKOFF_MAX_S, or is as long as the collector asks for, up
-        # to RETRY_AFTER_MAX_S. After an empty batch it is POLL_S, otherwise there is none.
+        # After a failure the pause grows exponentially up to BACKOFF_MAX_S, or is as long as the collector
+        # asks for, up to RETRY_AFTER_MAX_S. After an empty batch it is POLL_S, otherwise there is none.
         if self._failures:
             pause_s = backoff_s(self._failures, BACKOFF_FIRST_S, BACKOFF_MAX_S, self.random)
             self.stop.wait(max(pause_s, min(self._retry_after_s, RETRY_AFTER_MAX_S)))
@@ -293,7 +304,8 @@ class Exporter:
                 self._refusals.reason = answer.reason
 
         answer = deliver(batch.waiting, self._send, settled, _size)
-        # An unsent batch is read again, because the journal may delete its rows meanwhile and then counts them as unread.
+        # An unsent batch is read again, because the journal may delete its rows meanwhile and then counts
+        # them as unread.
         track.batch = batch if batch.waiting and batch.settled else None
         if self._refusals.spans and time.monotonic() >= self._refusals.reported_at + REPORT_EVERY_S:
             self._report_refusals()
@@ -311,8 +323,9 @@ class Exporter:
         return self.collector.last
 
     def _probe(self) -> None:
-        # A healthy fleet may send no trace for long, and the links of the next alert must not lead to a collector that has ended.
-        # A refusal shows nothing: servers should accept an empty request, but need not.
+        # A healthy fleet may send no trace for long, and the links of the next alert must not lead to a
+        # collector that has ended. A refusal shows nothing: servers should accept an empty request, but need
+        # not.
         answer = self._send(())
         if answer.outcome is ExportOutcome.ACCEPTED:
             self._note_accepting()
@@ -320,8 +333,8 @@ class Exporter:
             self._note_down(answer)
 
     def _save(self, track: "_Track", batch: _Batch) -> None:
-        # The cursor moves behind the last heartbeat whose spans are all settled. If the disk refuses, the next batch
-        # saves the cursor. An exporter that starts before then sends some spans again.
+        # The cursor moves behind the last heartbeat whose spans are all settled. If the disk refuses, the
+        # next batch saves the cursor. An exporter that starts before then sends some spans again.
         position = batch.reached(track.position)
         if position == track.position:
             return
@@ -347,8 +360,8 @@ class Exporter:
     def _note_down(self, answer: ExportAnswer) -> None:
         if not self._is_down:
             self.say(
-                f"the collector at {self.collector.url} does not accept traces ({answer.reason}); they wait in the journal, "
-                "where `canary trace` reads them"
+                f"the collector at {self.collector.url} does not accept traces ({answer.reason}); "
+                "they wait in the journal, where `canary trace` reads them"
             )
         self._is_down = True
         with suppress(JournalUnwritable):
@@ -384,8 +397,8 @@ class Collector(Protocol):
 def open_collector(endpoint: str | None, protocol: str) -> HttpCollector | GrpcCollector:
     """Return a client for the trace collector at a URL.
 
-    With None, the URL comes from the standard variable OTEL_EXPORTER_OTLP_ENDPOINT. `protocol` is `http/protobuf` or
-    `grpc`.
+    With None, the URL comes from the standard variable OTEL_EXPORTER_OTLP_ENDPOINT. `protocol` is
+    `http/protobuf` or `grpc`.
     """
     return GrpcCollector(endpoint) if protocol == "grpc" else HttpCollector(endpoint)
 
@@ -400,8 +413,8 @@ LAST_ATTEMPT_S = 1.0
 def main(arguments: Sequence[str] | None = None, stop: threading.Event | None = None) -> int:
     """Run the exporter and return its exit code.
 
-    It ends at SIGTERM, when its parent process ends or, with `--until-drained`, when everything is sent. A caller that
-    passes `stop` sets it in place of SIGTERM; no signal handlers are installed then.
+    It ends at SIGTERM, when its parent process ends or, with `--until-drained`, when everything is sent. A
+    caller that passes `stop` sets it in place of SIGTERM; no signal handlers are installed then.
     """
     parser = argparse.ArgumentParser("python -m canary.outputs.traces.exporter")
     parser.add_argument("--journal", type=Path, required=True)
@@ -468,7 +481,8 @@ def _export_journal(given: argparse.Namespace, collector: Collector, stop: threa
 
 
 def _stop_on_signals(collector: Collector) -> threading.Event:
-    # The first SIGTERM, Ctrl-C or SIGALRM sets the event. It also starts a timer, whose SIGALRM ends the process.
+    # The first SIGTERM, Ctrl-C or SIGALRM sets the event. It also starts a timer, whose SIGALRM ends the
+    # process.
     stop = threading.Event()
 
     def ask(number: int, frame: FrameType | None) -> None:

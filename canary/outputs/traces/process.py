@@ -1,7 +1,7 @@
 """Runs the trace exporter as a process beside an agent, or once after a run.
 
-The exporter is a process of its own so that the agent does not import what it needs. This module starts, restarts and
-ends that process; it makes no spans.
+The exporter is a process of its own so that the agent does not import what it needs. This module starts,
+restarts and ends that process; it makes no spans.
 """
 
 import os
@@ -25,18 +25,28 @@ BUG_STATUS = 70
 """The exit code of an exporter that a bug has ended: EX_SOFTWARE of `sysexits.h`."""
 
 DRAIN_S = 5.0
-"""How long the exporter may go on after the agent has ended: enough for 20,000 spans to a healthy collector."""
+"""How long the exporter may go on after the agent has ended: enough for 20,000 spans to a healthy
+collector.
+"""
 
 START_MAX_S = 60.0
-"""How long the start of the exporter may take. It takes a second of CPU time, which is ten on a busy machine."""
+"""How long the start of the exporter may take.
+
+It takes a second of CPU time, which is ten on a busy machine.
+"""
 
 RESTART_FIRST_S, RESTART_MAX_S = 1.0, 30.0
 LIVED_WELL_S = 60.0
-"""An exporter that ran this long counts as healthy: the pauses before its restarts begin at RESTART_FIRST_S again."""
+"""An exporter that ran this long counts as healthy: the pauses before its restarts begin at RESTART_FIRST_S
+again.
+"""
 
 
 class ExporterBug(Exception):
-    """A bug in the exporter's process. That process reports its place; the supervisor counts it as this exception."""
+    """A bug in the exporter's process.
+
+    That process reports its place; the supervisor counts it as this exception.
+    """
 
 
 class TraceExport(NamedTuple):
@@ -54,10 +64,10 @@ class TraceExport(NamedTuple):
 
 @asynccontextmanager
 async def exporter_process(export: TraceExport, say: Callable[[str], None]) -> AsyncIterator[None]:
-    """Run the exporter's process for the length of an `async with` block. `say` gets messages for the operator.
+    """Run the exporter's process for the length of an `async with` block.
 
-    The journal must exist already. The process is restarted if it ends too early. When the block ends, it has DRAIN_S to
-    send the rest.
+    `say` gets messages for the operator. The journal must exist already. The process is restarted if it ends
+    too early. When the block ends, it has DRAIN_S to send the rest.
     """
     stopping = trio.Event()
     async with trio.open_nursery() as nursery:
@@ -70,9 +80,10 @@ async def exporter_process(export: TraceExport, say: Callable[[str], None]) -> A
 
 
 async def export_rest(export: TraceExport, say: Callable[[str], None], *, within_s: float = DRAIN_S) -> bool:
-    """Send the remaining traces of a finished run. Return whether all were sent. `say` gets messages for the operator.
+    """Send the remaining traces of a finished run.
 
-    This takes at most `within_s` after the start of the process, and DRAIN_S more while the collector accepts its requests.
+    Return whether all were sent. `say` gets messages for the operator. This takes at most `within_s` after
+    the start of the process, and DRAIN_S more while the collector accepts its requests.
     Traces that the collector refused as malformed count as sent; the journal counts them.
     """
     stopping = trio.Event()
@@ -97,8 +108,8 @@ def _command(export: TraceExport) -> list[str]:
 
 
 def _environ(export: TraceExport) -> dict[str, str]:
-    # An endpoint may contain a key. Every user of the machine can read the arguments of a process, but only its owner
-    # and root the environment.
+    # An endpoint may contain a key. Every user of the machine can read the arguments of a process, but only
+    # its owner and root the environment.
     environ = dict(os.environ)
     if export.endpoint:
         environ.pop("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", None)  # it would take precedence
@@ -109,8 +120,8 @@ def _environ(export: TraceExport) -> dict[str, str]:
 async def _export_until_stopped(
     export: TraceExport, stopping: trio.Event, say: Callable[[str], None]
 ) -> None:
-    # The cancel scope is shielded so that a cancelled agent still exports its traces. All waits after `stopping` are
-    # bounded.
+    # The cancel scope is shielded so that a cancelled agent still exports its traces. All waits after
+    # `stopping` are bounded.
     failures, random = 0, Random()
     with trio.CancelScope(shield=True):
         while not stopping.is_set():
@@ -146,7 +157,8 @@ async def _run_once(
             await process.wait()
             enders.cancel_scope.cancel()
     finally:
-        # After a bug the process still runs, and its lock on the journal would keep the next one from exporting.
+        # After a bug the process still runs, and its lock on the journal would keep the next one from
+        # exporting.
         process.kill()
         with trio.move_on_after(DRAIN_S, shield=True):
             await process.wait()

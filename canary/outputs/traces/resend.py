@@ -1,4 +1,7 @@
-"""Sends traces from a journal on request, whether or not they were exported before. It moves no cursor, so the file may be read-only."""
+"""Sends traces from a journal on request, whether or not they were exported before.
+
+It moves no cursor, so the file may be read-only.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -54,14 +57,17 @@ def send_spans(spans: Iterable[ReadableSpan], collector: Collector) -> SpanTally
         answer = deliver([batch], send, tally.add)
         if answer.outcome is not ExportOutcome.ACCEPTED:
             raise CollectorUnavailable(
-                f"the collector at {collector.url} does not accept traces ({answer.reason}), after {tally.accepted} spans; "
-                "start it, or name another one: --send URL"
+                f"the collector at {collector.url} does not accept traces ({answer.reason}), "
+                f"after {tally.accepted} spans; start it, or name another one: --send URL"
             )
     return tally
 
 
 def named_spans(journal: Follower, name: str) -> list[ReadableSpan]:
-    """Return the spans of the heartbeat, round or attempt with this id or trace id. Empty if the journal has none."""
+    """Return the spans of the heartbeat, round or attempt with this id or trace id.
+
+    Empty if the journal has none.
+    """
     return Owners(journal).marked(whole_trace(journal, name, Deploys().catch_up(journal)))
 
 

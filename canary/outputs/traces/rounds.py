@@ -1,7 +1,8 @@
-"""Builds the spans of a round of probes, after the fact. `spans.py` describes them, and `builder.py` what Jaeger needs of their times.
+"""Builds the spans of a round of probes, after the fact.
 
-The probes of a round end minutes apart, and each is exported when it has ended. So the root sums up only the
-probes that are exported with it. If a later one is the first to fail, it gets a second root.
+`spans.py` describes them, and `builder.py` what Jaeger needs of their times. The probes of a round end
+minutes apart, and each is exported when it has ended. So the root sums up only the probes that are exported
+with it. If a later one is the first to fail, it gets a second root.
 """
 
 from collections.abc import Iterator, Sequence
@@ -40,9 +41,9 @@ class _Part(NamedTuple):
 def round_spans(
     probes: Sequence[Probed], author: Author, wanted: range | None = None, deploys: Deploys | None = None
 ) -> list[ReadableSpan]:
-    """Return the spans of a round, or only of the probes with the indexes `wanted`. The root belongs to the first one.
+    """Return the spans of a round, or only of the probes with the indexes `wanted`.
 
-    A step that several probes share has one span, below the first of them.
+    The root belongs to the first one. A step that several probes share has one span, below the first of them.
     """
     wanted = range(len(probes)) if wanted is None else wanted
     deploys, known = deploys or Deploys(), probes[: wanted.stop]

@@ -1,7 +1,7 @@
 """Decides which heartbeats and rounds of probes get a trace in the collector.
 
-The trace exporter sends these traces, and the metrics link to them. This module does not import OpenTelemetry, because the agent
-needs it and runs without it.
+The trace exporter sends these traces, and the metrics link to them. This module does not import
+OpenTelemetry, because the agent needs it and runs without it.
 """
 
 from collections.abc import Sequence
@@ -11,8 +11,9 @@ from canary.events import is_sampled as is_sampled
 from canary.judge.failures import is_success
 
 CURSOR, FAILED_CURSOR = "traces", "traces.failures"
-"""Names of the exporter's two cursors in the journal. Failed heartbeats are exported first, because an operator is waiting for
-them."""
+"""Names of the exporter's two cursors in the journal. Failed heartbeats are exported first, because an
+operator is waiting for them.
+"""
 
 PROBES_CURSOR = "traces.probes"
 """The third one, which exists once the journal has probes."""

@@ -1,10 +1,11 @@
-"""Describes the spans in the traces of heartbeats, probes and attempts, and their attributes. `builder.py`, `rounds.py` and `attempts.py` build them.
+"""Describes the spans in the traces of heartbeats, probes and attempts, and their attributes.
 
-A trace has the root span `heartbeat` (from the intended time to the last verdict), `send` (the request; the servers'
-own spans join below it), one `receive` per route, one `audit stored` or `audit replayed` per look-up, and one `leak`
-per canary outside the channel that received the message. A message that did not arrive has a `receive` span too, with
-an error, a verdict and a reason, because nobody can search for a span that does not exist. Each failed span has the
-kind of failure in `canary.kind`; the root has the worst one.
+`builder.py`, `rounds.py` and `attempts.py` build them. A trace has the root span `heartbeat` (from the
+intended time to the last verdict), `send` (the request; the servers' own spans join below it), one `receive`
+per route, one `audit stored` or `audit replayed` per look-up, and one `leak` per canary outside the channel
+that received the message. A message that did not arrive has a `receive` span too, with an error, a verdict
+and a reason, because nobody can search for a span that does not exist. Each failed span has the kind of
+failure in `canary.kind`; the root has the worst one.
 
 A span cannot be changed after it was exported. If a later fact changes the result, the trace gets
 a span such as `heartbeat (lost)`, which sums up the new result. Below it are the new spans, such as
@@ -13,9 +14,9 @@ a span such as `heartbeat (lost)`, which sums up the new result. Below it are th
 Each probe is added to its round when it has ended. If the round was exported as a success before, a failed
 probe is below a second root, such as `round (rejected)`.
 
-The service name of a span is `canary-<region>`, with the region of the canary that did the work. Jaeger shows and
-colours spans by service, so the regions are visible without opening a span. If the server names its span that handed
-out the event, `receive` has a link to that span.
+The service name of a span is `canary-<region>`, with the region of the canary that did the work. Jaeger shows
+and colours spans by service, so the regions are visible without opening a span. If the server names its span
+that handed out the event, `receive` has a link to that span.
 
 The reference pages are made from ATTRIBUTES, SPANS, ROUND_SPANS, ATTEMPT_SPANS and EXAMPLE.
 """
@@ -28,14 +29,14 @@ from opentelemetry.util.types import AttributeValue
 
 from canary.events import Verdict
 
-# --- the spans -----------------------------------------------------------------------------------------------------
+# --- the spans ----------------------------------------------------------------------------------------------
 
 
 class SpanType(NamedTuple):
     """One type of span in the trace of a heartbeat, such as `send` or `receive`.
 
-    `service` says which region the service name contains, `parent` which span is its parent, and `begins` and `ends` at
-    which moments it does so.
+    `service` says which region the service name contains, `parent` which span is its parent, and `begins` and
+    `ends` at which moments it does so.
     """
 
     name: str
@@ -84,7 +85,8 @@ AUDIT = SpanType(
     "`heartbeat`",
     "with the request",
     "with the response",
-    "One look-up of the heartbeat: `audit stored` in the message store, `audit replayed` in the replay of missed events.",
+    "One look-up of the heartbeat: `audit stored` in the message store, "
+    "`audit replayed` in the replay of missed events.",
 )
 LEAK = SpanType(
     "leak",
@@ -143,8 +145,9 @@ ATTEMPT = SpanType(
     "nothing: the root",
     "with the attempt",
     "when the subscriptions are confirmed, or with the error",
-    "One attempt to open a session. Three other failures have such a trace, with another name: `session` (an open one has ended; the "
-    "span begins at its last sign of life), `read` (of the store or the replay) and `visit` (of a spare user).",
+    "One attempt to open a session. Three other failures have such a trace, with another name: `session` "
+    "(an open one has ended; the span begins at its last sign of life), "
+    "`read` (of the store or the replay) and `visit` (of a spare user).",
 )
 STAGE = SpanType(
     "STAGE",
@@ -153,8 +156,8 @@ STAGE = SpanType(
     "`connect`, or the stage that needed it",
     "with the stage",
     "with its result",
-    "`tcp` with `dns` below it, `tls`, `handshake` (of a websocket), `login`, `greeting`, `hello`, `subscribe`, or the method of an HTTP "
-    "request. The servers' own spans join below it.",
+    "`tcp` with `dns` below it, `tls`, `handshake` (of a websocket), `login`, `greeting`, `hello`, "
+    "`subscribe`, or the method of an HTTP request. The servers' own spans join below it.",
 )
 ATTEMPT_SPANS = (ATTEMPT, STAGE)
 
@@ -168,14 +171,14 @@ EXAMPLE = SpanType(
     "Marks an example of an alert. It names the node and the build that the alert blames on this path.",
 )
 
-# --- the attributes ------------------------------------------------------------------------------------------------
+# --- the attributes -----------------------------------------------------------------------------------------
 
 
 class Attribute(NamedTuple):
     """One attribute of spans, such as `canary.verdict`.
 
-    `type` is OpenTelemetry's name of the type. `on` lists the spans that may have the attribute; if it is empty, the
-    attribute belongs to the resource.
+    `type` is OpenTelemetry's name of the type. `on` lists the spans that may have the attribute; if it is
+    empty, the attribute belongs to the resource.
     """
 
     name: str
@@ -252,14 +255,16 @@ REACH = _attribute(
     "canary.reach",
     "double",
     [ROOT],
-    "Share of the expected receivers that received it live and in time, 0 to 1; absent if none was expected to.",
+    "Share of the expected receivers that received it live and in time, 0 to 1; "
+    "absent if none was expected to.",
 )
 VERDICT = _attribute(
     "canary.verdict",
     "string",
     [ROOT, RECEIVE],
-    "The result on the route: `delivered`, `late`, `undelivered`, `unreplayed`, `lost`, `rejected`, `unacked`, "
-    "`detached` or `void`. On the root, the worst of all routes, or `lost` if the message arrived and is missing in the store.",
+    "The result on the route: `delivered`, `late`, `undelivered`, `unreplayed`, `lost`, `rejected`, "
+    "`unacked`, `detached` or `void`. On the root, the worst of all routes, "
+    "or `lost` if the message arrived and is missing in the store.",
 )
 REASON = _attribute(
     "canary.reason",
@@ -300,8 +305,8 @@ KIND = _attribute(
     "canary.kind",
     "string",
     (*SPANS, *ROUND_SPANS),
-    "The kind of failure, with the same names as in alarms and incidents; the gravest if there are several. Absent if nothing "
-    "failed.",
+    "The kind of failure, with the same names as in alarms and incidents; the gravest if there are several. "
+    "Absent if nothing failed.",
 )
 ERROR_TYPE = _attribute(
     "error.type",
@@ -375,14 +380,15 @@ LATENCY_ERROR = _attribute(
     "canary.latency_error_s",
     "double",
     [RECEIVE],
-    "The largest error of the latency, if another agent sent the heartbeat: its clock may differ. Absent if it is unknown; only "
-    "the differences between latencies are known then.",
+    "The largest error of the latency, if another agent sent the heartbeat: its clock may differ. "
+    "Absent if it is unknown; only the differences between latencies are known then.",
 )
 STAMP = _attribute(
     "canary.stamp",
     "string",
     [RECEIVE],
-    "Which clock dated the receipt: `kernel`, `coalesced` (kernel time of a read with several messages: an upper bound) or `user`.",
+    "Which clock dated the receipt: `kernel`, `coalesced` (kernel time of a read with several messages: "
+    "an upper bound) or `user`.",
 )
 FLAGS = _attribute(
     "canary.flags",
@@ -463,7 +469,8 @@ MESSAGE_ID = _attribute(
     "messaging.message.id",
     "string",
     MESSAGING,
-    "The id that the chat gave the message (Matrix, and `take.target` of a description), or else that of the heartbeat.",
+    "The id that the chat gave the message (Matrix, and `take.target` of a description), "
+    "or else that of the heartbeat.",
 )
 DESTINATION = _attribute("messaging.destination.name", "string", MESSAGING, "The channel: `type:id`.")
 CLIENT_ID = _attribute(
@@ -499,8 +506,8 @@ WORST_FIRST = (
 )
 """All verdicts of a heartbeat on a route, worst first.
 
-The order differs from that of the kinds in `GRAVITY`, because the verdict `unreplayed` says that the heartbeat was not delivered live
-either, while the kind `unreplayed` includes heartbeats that were.
+The order differs from that of the kinds in `GRAVITY`, because the verdict `unreplayed` says that the
+heartbeat was not delivered live either, while the kind `unreplayed` includes heartbeats that were.
 """
 
 Attributes = dict[str, AttributeValue]

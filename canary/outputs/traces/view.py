@@ -15,7 +15,10 @@ READ_EVERY_S = 4.0
 
 @dataclass(slots=True)
 class CollectorState:
-    """Whether the collector accepts traces, as the exporter notes in the journal. `keep_reading` keeps it up to date."""
+    """Whether the collector accepts traces, as the exporter notes in the journal.
+
+    `keep_reading` keeps it up to date.
+    """
 
     journal: Path
     accepts: bool = False

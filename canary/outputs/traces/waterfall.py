@@ -29,7 +29,10 @@ from canary.outputs.traces.builder import SLOW, SLOWER, is_slower, spans_of
 from canary.outputs.traces.rounds import probe_spans
 
 BAR_WIDTH, BAR_WIDTH_MIN = 24, 5
-"""In terminal cells. In a narrow terminal the bars become shorter, so that every place and result can be read."""
+"""In terminal cells.
+
+In a narrow terminal the bars become shorter, so that every place and result can be read.
+"""
 PLACE_WIDTH_MAX, RESULT_WIDTH, RESULT_WIDTH_MIN = 24, 30, 12
 """Longer places are cut, and longer results are wrapped, in terminal cells."""
 COLUMN_GAP = 2
@@ -45,7 +48,10 @@ class Row(NamedTuple):
 
     name: str
     place: str
-    """Node of the span, or the canary that received the heartbeat. The region is added where two rows would look alike."""
+    """Node of the span, or the canary that received the heartbeat.
+
+    The region is added where two rows would look alike.
+    """
     begin: float
     """Start and end as shares of the whole trace, 0 to 1."""
     end: float
@@ -68,7 +74,10 @@ class Waterfall(NamedTuple):
 
 
 def waterfall_of(closed: Closed) -> Waterfall:
-    """Return the waterfall of a heartbeat. That of another agent's heartbeat has the spans that this agent has data for."""
+    """Return the waterfall of a heartbeat.
+
+    That of another agent's heartbeat has the spans that this agent has data for.
+    """
     root, *children = spans_of(replace(closed, remote=False, reported_wall=UNSET), NO_AUTHOR)
     children.sort(key=lambda span: (span.start_time or 0, span.end_time or 0))
     begin, end = root.start_time or 0, root.end_time or 0  # the root lasts as long as all others
@@ -97,7 +106,10 @@ def _rows(shown: Sequence[ReadableSpan], begin: int, lasted: int) -> Iterator[Ro
 
 
 def round_waterfall(probes: Sequence[Probed], name: str = "") -> Waterfall:
-    """Return a row for each probe of a round. Those that failed, and the one with the id `name`, come first and have their steps."""
+    """Return a row for each probe of a round.
+
+    Those that failed, and the one with the id `name`, come first and have their steps.
+    """
     first = [one for one in _named_first(probes, name) if one.has_failed or one.id == name]
     shown = [span for one in first for span in probe_spans(one, NO_AUTHOR)]
     shown += [probe_spans(one, NO_AUTHOR)[0] for one in probes if one not in first]
@@ -127,7 +139,10 @@ def round_text(probes: Sequence[Probed]) -> str:
 
 
 def round_result_text(probes: Sequence[Probed], name: str = "") -> str:
-    """Describe the result of a round in one line: the probes that failed, else those that were not judged. `name` comes first."""
+    """Describe the result of a round in one line: the probes that failed, else those that were not judged.
+
+    `name` comes first.
+    """
     probes = _named_first(probes, name)
     unjudged = [one for one in probes if not any(seen.is_judged for seen in one.observations)]
     for word, found in (("FAILED", [one for one in probes if one.has_failed]), ("NOT JUDGED", unjudged)):
@@ -140,7 +155,10 @@ def round_result_text(probes: Sequence[Probed], name: str = "") -> str:
 
 
 def render_round(probes: Sequence[Probed], name: str = "") -> RenderableType:
-    """Return a round's trace for the terminal, as `render_waterfall` does. For `name` see `round_waterfall`."""
+    """Return a round's trace for the terminal, as `render_waterfall` does.
+
+    For `name` see `round_waterfall`.
+    """
     waterfall = round_waterfall(probes, name)
     colour = _colour(any(row.failed for row in waterfall.rows), any(row.unknown for row in waterfall.rows))
     headline = Text(f"{round_text(probes)}\ntrace {trace_id(probes[0].id)}", style="dim")
@@ -215,7 +233,10 @@ def _due_text(wall: float) -> str:
 
 
 def result_text(closed: Closed) -> str:
-    """Describe the worst result of a heartbeat's routes in one line. An unknown result counts as worse than a success."""
+    """Describe the worst result of a heartbeat's routes in one line.
+
+    An unknown result counts as worse than a success.
+    """
     if failed := failures(closed):
         return f"{failed[0].kind.value.upper()}  {kind_text(failed[0].kind)}: {failed[0].reason}"
     if any(is_slower(closed, settled) for settled in closed.settled):

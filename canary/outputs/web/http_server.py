@@ -1,6 +1,7 @@
 """Serves the agent's own pages over HTTP, with TLS and passwords from `WebAccess`.
 
-A page is a function of a path. Every other path goes to the `Site`, if there is one, which may also answer with a stream that stays open.
+A page is a function of a path. Every other path goes to the `Site`, if there is one, which may also answer
+with a stream that stays open.
 """
 
 import socket
@@ -20,15 +21,19 @@ from canary.http.server import (
 from canary.outputs.web.web_config import WebAccess
 
 STREAMS_MAX = 64
-"""The most open streams. They are counted apart from the other connections and have no limit for one address, because all viewers
-behind a reverse proxy have the same one."""
+"""The most open streams. They are counted apart from the other connections and have no limit for one address,
+because all viewers behind a reverse proxy have the same one.
+"""
 
 HEALTH_PAGES = ("/healthz", "/readyz")
 """The pages that require no password."""
 
 
 class EndpointError(UserError):
-    """Raised if the HTTP server cannot listen on the configured address. The error message says how to solve the problem."""
+    """Raised if the HTTP server cannot listen on the configured address.
+
+    The error message says how to solve the problem.
+    """
 
     exit_code = 2
 
@@ -51,10 +56,10 @@ Site = Callable[[PageRequest], Awaitable[HttpResponse | HttpStream | None]]
 
 
 def bind(listen: str) -> socket.socket:
-    """Return a socket that listens at `listen`, such as `127.0.0.1:9464` or `:9464`. Port 0 takes any free port.
+    """Return a socket that listens at `listen`, such as `127.0.0.1:9464` or `:9464`.
 
-    Without a host, the socket accepts connections to every address of the machine, IPv4 and IPv6. Raises EndpointError
-    if the address cannot be used.
+    Port 0 takes any free port. Without a host, the socket accepts connections to every address of the
+    machine, IPv4 and IPv6. Raises EndpointError if the address cannot be used.
     """
     try:
         return listening_socket(*listen_address(listen))
@@ -62,7 +67,8 @@ def bind(listen: str) -> socket.socket:
         raise EndpointError(str(error)) from None
     except OSError as error:
         raise EndpointError(
-            f"cannot listen on {listen}: {bind_failure(error)}; if another agent uses the address, give this agent another one with --listen"
+            f"cannot listen on {listen}: {bind_failure(error)}; if another agent uses the address, "
+            "give this agent another one with --listen"
         ) from error
 
 
@@ -77,10 +83,11 @@ async def serve_pages(
 
     Args:
         listener: the socket, as `bind` returns it.
-        pages: maps each path to a function that gets the `Accept` header of a request and returns the response.
-        say: is called with a line of text about a bug, unless the caller has a supervisor.
+        pages: maps each path to a function that gets the `Accept` header of a request and returns the
+        response. say: is called with a line of text about a bug, unless the caller has a supervisor.
         access: the settings for TLS and passwords. By default, neither is required.
-        site: an async function that gets the requests for all other paths, and returns the response, or None for status
+        site: an async function that gets the requests for all other paths, and returns the response, or None
+        for status
             404. By default, these paths get status 404.
     """
     await _PageServer(pages, say, access or WebAccess(), site).http.run(listener)

@@ -1,8 +1,9 @@
 """Reads the web configuration file of an agent: TLS, passwords and headers for `/metrics`.
 
-The format is that of Prometheus and its exporters for `--web.config.file` (github.com/prometheus/exporter-toolkit,
-docs/web-configuration.md). The port is never less protected than the file says: a setting that this server lacks is replaced by a
-stricter one, is ignored if it protects nothing, such as `http2`, and is an error otherwise.
+The format is that of Prometheus and its exporters for `--web.config.file`
+(github.com/prometheus/exporter-toolkit, docs/web-configuration.md). The port is never less protected than the
+file says: a setting that this server lacks is replaced by a stricter one, is ignored if it protects nothing,
+such as `http2`, and is an error otherwise.
 """
 
 import binascii
@@ -59,7 +60,10 @@ CLIENT_AUTH_TYPES = {
     "RequireClientCert": ssl.CERT_REQUIRED,
     "RequireAndVerifyClientCert": ssl.CERT_REQUIRED,
 }
-"""Python's `ssl` verifies every certificate that it requests. So `RequestClientCert`, which admits all clients, requests none."""
+"""Python's `ssl` verifies every certificate that it requests.
+
+So `RequestClientCert`, which admits all clients, requests none.
+"""
 
 HEADERS: dict[str, tuple[str, ...]] = {
     "Content-Security-Policy": (),
@@ -74,7 +78,10 @@ HASH = re.compile(r"\$2[aby]\$(\d\d)\$[./A-Za-z0-9]{53}")
 """A password that was hashed with bcrypt. The number is the cost."""
 
 COST_MIN, COST_MAX = 4, 31
-"""The costs that bcrypt allows. Each step doubles the time of a check, which takes about 2 s at a cost of 15."""
+"""The costs that bcrypt allows.
+
+Each step doubles the time of a check, which takes about 2 s at a cost of 15.
+"""
 
 FileState = tuple[int, int, int] | None
 """Inode, size and modification time of a file. None: the file does not exist."""
@@ -109,7 +116,8 @@ class WebAccess:
 
     Args:
         path: the file. None allows every request, without TLS.
-        say: is called with a line of text if a changed file is invalid. The previous settings then stay in effect.
+        say: is called with a line of text if a changed file is invalid. The previous settings then stay in
+        effect.
 
     Raises:
         WebConfigError: if the file is invalid at the start.
@@ -122,10 +130,15 @@ class WebAccess:
         self._thread = trio.CapacityLimiter(1)
         self._key = token_bytes(16)
         self._admitted: set[bytes] = set()
-        """Keyed digests of the credentials that were accepted, because each check of a password takes long."""
+        """Keyed digests of the credentials that were accepted, because each check of a password takes
+        long.
+        """
 
     def config(self) -> WebConfig:
-        """Return the present settings. The file and its certificates are read again if one of them has changed."""
+        """Return the present settings.
+
+        The file and its certificates are read again if one of them has changed.
+        """
         known = self._config.files
         if self._path is not None and (self._problem or known != {file: _state(file) for file in known}):
             try:
@@ -152,7 +165,8 @@ class WebAccess:
             return False
         if scheme.lower() != "basic" or not colon:
             return False
-        # The password of an unknown user is checked too. Otherwise the time of the response would show which users exist.
+        # The password of an unknown user is checked too. Otherwise the time of the response would show which
+        # users exist.
         hashed = users.get(user) or min(users.values(), key=lambda one: one[4:6])  # the lowest cost
         is_right = await trio.to_thread.run_sync(
             _is_password, password, hashed, limiter=self._thread, abandon_on_cancel=True
@@ -165,7 +179,8 @@ class WebAccess:
 def read_web_config(path: Path) -> WebConfig:
     """Read the file that configures TLS, response headers and passwords for an agent's metrics page.
 
-    The certificates that the file names are read too. Raises WebConfigError if a file is invalid or cannot be read.
+    The certificates that the file names are read too. Raises WebConfigError if a file is invalid or cannot be
+    read.
     """
     reader = _Reader(path)
     document = reader.document()
@@ -178,9 +193,9 @@ def read_web_config(path: Path) -> WebConfig:
 
 
 def served_certificate(path: Path) -> str | None:
-    """Return the server's certificate in a web configuration, in PEM format and without its chain. None: there is no TLS.
+    """Return the server's certificate in a web configuration, in PEM format and without its chain.
 
-    The private key is not read, so any user can call this. Raises WebConfigError.
+    None: there is no TLS. The private key is not read, so any user can call this. Raises WebConfigError.
     """
     reader = _Reader(path)
     values = reader.table("tls_server_config", reader.document())
@@ -350,7 +365,8 @@ class _Reader:
                         path = Path(stack.enter_context(TemporaryDirectory()), name)
                         path.write_bytes(content)
                     paths.append(path)
-                # With a password, an encrypted key is an error. Without one, OpenSSL would ask for it on the terminal.
+                # With a password, an encrypted key is an error. Without one, OpenSSL would ask for it on the
+                # terminal.
                 context.load_cert_chain(paths[0], paths[1], password="")
         except ssl.SSLError as error:
             both = f"{_source(values, 'cert')} and {_source(values, 'key')}"
@@ -364,7 +380,10 @@ class _Reader:
 
     def require_client(self, context: ssl.SSLContext, values: Mapping[str, Any]) -> None:
         if values.get("client_allowed_sans") is not None:
-            problem = "is not supported; remove it, and let `client_ca_file` name an authority of these clients alone"
+            problem = (
+                "is not supported; remove it, and let `client_ca_file` name an authority of these "
+                "clients alone"
+            )
             raise self.error("tls_server_config.client_allowed_sans", problem)
         context.verify_mode = self.choice(values, "client_auth_type", CLIENT_AUTH_TYPES, "NoClientCert")
         kind = values.get("client_auth_type") or "NoClientCert"
@@ -382,7 +401,10 @@ class _Reader:
         elif "Verify" in kind:
             context.load_default_certs(ssl.Purpose.CLIENT_AUTH)  # as Go does
         elif context.verify_mode is ssl.CERT_REQUIRED:
-            problem = f"{kind} is not supported without `client_ca_file`, because this server verifies every certificate"
+            problem = (
+                f"{kind} is not supported without `client_ca_file`, "
+                "because this server verifies every certificate"
+            )
             raise self.error("tls_server_config.client_auth_type", problem)
 
     def file(self, values: Mapping[str, Any], name: str) -> Path | None:

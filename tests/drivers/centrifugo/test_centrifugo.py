@@ -65,7 +65,7 @@ def canary(canaries):
     return structs.replace(canaries[0], node="n1")
 
 
-# --- sessions ------------------------------------------------------------------------------------------------------
+# --- sessions -----------------------------------------------------------------------------------------------
 
 
 async def test_a_session_has_its_identity_and_is_subscribed_to_every_channel(
@@ -296,7 +296,7 @@ async def test_every_waiting_task_gets_the_end_of_the_session(driver, server, ca
             await anext(session.receipts())
 
 
-# --- refused sessions ---------------------------------------------------------------------------------------------
+# --- refused sessions ---------------------------------------------------------------------------------------
 
 
 async def test_the_proxy_of_the_shard_is_used(shard, canary):
@@ -456,7 +456,7 @@ async def test_a_failed_subscription_is_an_attach_error(driver, server, canary):
     assert type(refused.value) is AttachError
 
 
-# --- sending -------------------------------------------------------------------------------------------------------
+# --- sending ------------------------------------------------------------------------------------------------
 
 
 async def test_a_heartbeat_is_sent_over_the_open_session_or_else_a_new_one(driver, server, canary, beat):
@@ -504,11 +504,14 @@ async def test_a_heartbeat_without_a_session_is_refused_unless_this_machine_is_t
         await driver.stored(canary, [beat(canary)])
 
 
-# --- looking up ----------------------------------------------------------------------------------------------------
+# --- looking up ---------------------------------------------------------------------------------------------
 
 
 RECOVERY_LIMIT = 300
-"""The default of Centrifugo's `client.recovery_max_publication_limit`. It recovers nothing if more are missing."""
+"""The default of Centrifugo's `client.recovery_max_publication_limit`.
+
+It recovers nothing if more are missing.
+"""
 
 
 class Stream:

@@ -15,7 +15,10 @@ from tests.drivers.custom.chats import SECRET, ChatServer, Client
 
 
 class RoomsApp(ChatServer):
-    """Socket.IO 2. A name may be in a room once, and a message goes to the room that its sender joined last."""
+    """Socket.IO 2.
+
+    A name may be in a room once, and a message goes to the room that its sender joined last.
+    """
 
     path = "/socket.io/"
     echoes = True
@@ -59,7 +62,8 @@ class RoomsApp(ChatServer):
 class PeopleApp(ChatServer):
     """Messages go to a user's id, and to the sender. Only the socket that a user opened last gets them.
 
-    `POST /messages` stores and delivers. `POST /drafts` only stores, and the client then passes the answer on in a frame.
+    `POST /messages` stores and delivers. `POST /drafts` only stores, and the client then passes the answer on
+    in a frame.
     """
 
     path = "/ws"
@@ -114,10 +118,16 @@ class PeopleApp(ChatServer):
 
 
 class FormsApp(ChatServer):
-    """HTML forms with a hidden token. The server chooses the id of a room, and a subscription that is sent twice delivers twice."""
+    """HTML forms with a hidden token.
+
+    The server chooses the id of a room, and a subscription that is sent twice delivers twice.
+    """
 
     path = "/ws"
-    PAGE = '<form><INPUT value=\'a&amp;b\' type=hidden name=token><input name="name"><input name="password"></form>'
+    PAGE = (
+        "<form><INPUT value='a&amp;b' type=hidden name=token><input name=\"name\"><input "
+        'name="password"></form>'
+    )
 
     def __init__(self) -> None:
         super().__init__()
@@ -147,7 +157,10 @@ class FormsApp(ChatServer):
 
 
 class FramesApp(ChatServer):
-    """Registration, login and history are frames. Names are short, passwords come in Base64, and a join brings the recent messages."""
+    """Registration, login and history are frames.
+
+    Names are short, passwords come in Base64, and a join brings the recent messages.
+    """
 
     path = "/ws"
     copies, stores = 1, True
@@ -202,7 +215,10 @@ class FramesApp(ChatServer):
 
 
 class StreamApp:
-    """Delivers by Server-Sent Events, to the streams whose id a request has subscribed. `holds_back` is a proxy that buffers."""
+    """Delivers by Server-Sent Events, to the streams whose id a request has subscribed.
+
+    `holds_back` is a proxy that buffers.
+    """
 
     head = b"200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n"
     holds_back = False

@@ -1,6 +1,8 @@
-"""Small chat servers that speak the frames recorded from Phoenix 1.7 and from AnyCable's Pusher protocol, and described shards.
+"""Small chat servers that speak the frames recorded from Phoenix 1.7 and from AnyCable's Pusher protocol, and
+described shards.
 
-They are written apart from the framings, and `tests/sdk/test_presets.py` runs the official clients against them.
+They are written apart from the framings, and `tests/sdk/test_presets.py` runs the official clients against
+them.
 """
 
 import hmac
@@ -80,7 +82,10 @@ class Client:
 
 
 class ChatServer:
-    """`serve` handles a stream. `heard` has all received frames, and `asked` the path and query of each handshake."""
+    """`serve` handles a stream.
+
+    `heard` has all received frames, and `asked` the path and query of each handshake.
+    """
 
     path: str
     websocket_pings = 0
@@ -144,7 +149,10 @@ class ChatServer:
 
 
 class PhoenixServer(ChatServer):
-    """Admits the topics `room:*`. `echoes = False` is `broadcast_from`, and `previews` repeats each message as another event."""
+    """Admits the topics `room:*`.
+
+    `echoes = False` is `broadcast_from`, and `previews` repeats each message as another event.
+    """
 
     path = "/socket/websocket"
     token: str | None = SECRET
@@ -191,7 +199,9 @@ class PhoenixServer(ChatServer):
 
 
 class SupabaseServer(PhoenixServer):
-    """Realtime's Broadcast as its documentation describes it: echo and reply only if the join asks for them."""
+    """Realtime's Broadcast as its documentation describes it: echo and reply only if the join asks for
+    them.
+    """
 
     path = "/realtime/v1/websocket"
 

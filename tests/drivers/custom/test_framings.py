@@ -190,7 +190,10 @@ def test_a_binary_broadcast_of_supabase_is_an_event():
 @pytest.mark.parametrize("end", [b"\n", b"\r", b"\r\n"])
 @pytest.mark.parametrize("size", [1, 2, 1000])
 def test_an_event_stream_is_read_however_it_is_divided(end, size):
-    stream = b"\xef\xbb\xbfdata:a\n: remark\ndata:  b\nid: 1\n\nevent: lost\n\ndata\n\nevent: e\ndata: c:d\n\ndata: cut\n"
+    stream = (
+        b"\xef\xbb\xbfdata:a\n: remark\ndata:  b\nid: 1\n\nevent: lost\n\ndata\n\nevent: e\ndata: c:d\n\n"
+        b"data: cut\n"
+    )
     stream, reader = stream.replace(b"\n", end), EventReader()
     events = [event for at in range(0, len(stream), size) for event in reader.feed(stream[at : at + size])]
     assert events == [b"message\na\n b", b"message\n", b"e\nc:d"]

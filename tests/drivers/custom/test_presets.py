@@ -32,7 +32,8 @@ send.frame = { event = "broadcast", payload = { type = "broadcast", event = "mes
 """
 PRESENCE = PUSHER.replace('"private-{room}"', '"presence-{room}", channel_data = { user_id = "{user}" }')
 OVER_HTTP = PUSHER.partition("send.")[0] + (
-    'send = { post = "/apps/7/events", json = { name = "message", channel = "private-{room}", data = "{text}" } }'
+    'send = { post = "/apps/7/events", json = { name = "message", channel = "private-{room}", '
+    'data = "{text}" } }'
 )
 
 

@@ -145,7 +145,10 @@ def test_a_missing_key_gets_one_error_at_the_line_of_the_shard(description, key,
 
 
 def test_an_error_in_a_list_of_steps_has_the_line_of_its_own_step():
-    steps = '[[shards.chat.login]]\nget = "a"\n[[shards.chat.login]]\nget = "/b"\n[[shards.chat.login]]\nget = "c"\n'
+    steps = (
+        '[[shards.chat.login]]\nget = "a"\n[[shards.chat.login]]\nget = "/b"\n[[shards.chat.login]]\n'
+        'get = "c"\n'
+    )
     first = (HEAD + JSON).count("\n") + 2
     assert [problem.line for problem in problems(JSON + steps)] == [first, first + 4]
 

@@ -10,18 +10,30 @@ from websockets.protocol import State
 
 from tests.drivers.custom.chats import SECRET, ChatServer
 
-LOGIN = 'login = { post = "/login", json = { user = "{user}", password = "{secret}" }, take = { token = "token" } }\n'
+LOGIN = (
+    'login = { post = "/login", json = { user = "{user}", password = "{secret}" }, '
+    'take = { token = "token" } }\n'
+)
 FORM = LOGIN.replace('take = { token = "token" }', 'take = { token = "cookie:session" }')
 SESSION = """\
 connect = { path = "/ws", query = { token = "{token}" } }
 subscribe = { frame = { type = "join", room = "{room}" }, expect = { type = "ok" } }
 """
-POST = 'send = { post = "/say", json = { token = "{token}", room = "{room}", text = "{text}" }, expect = { type = "ok" } }\n'
-FRAME = 'send = { frame = { type = "say", room = "{room}", text = "{text}" }, expect = { type = "ok" }, refused = { type = "no" } }\n'
+POST = (
+    'send = { post = "/say", json = { token = "{token}", room = "{room}", text = "{text}" }, '
+    'expect = { type = "ok" } }\n'
+)
+FRAME = (
+    'send = { frame = { type = "say", room = "{room}", text = "{text}" }, expect = { type = "ok" }, '
+    'refused = { type = "no" } }\n'
+)
 HISTORY = 'history = { get = "/history?token={token}", list = "messages" }\n'
 OK, NO = {"type": "ok"}, {"type": "no"}
 WINDOW_S = 25
-"""The chat allows `logins_max` logins in this time. A canary that has no session for so long would page otherwise."""
+"""The chat allows `logins_max` logins in this time.
+
+A canary that has no session for so long would page otherwise.
+"""
 
 
 class Chat(ChatServer):

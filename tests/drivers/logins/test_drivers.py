@@ -1,4 +1,6 @@
-"""Each driver follows the login policy: against a server in memory, with attempts as frequent as those of a canary."""
+"""Each driver follows the login policy: against a server in memory, with attempts as frequent as those of a
+canary.
+"""
 
 import json
 import math
@@ -84,7 +86,7 @@ async def test_a_handshake_with_retry_after_is_not_repeated_before_that_time(
     assert (len(handshakes), errors.keys()) == (2, {LoginHeld, LockedOut})
 
 
-# --- XMPP ---------------------------------------------------------------------------------------------------------------
+# --- XMPP ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("condition", ["not-authorized", "credentials-expired", "account-disabled"])
@@ -120,7 +122,7 @@ async def test_xmpp_waits_while_the_server_bans_its_address(nursery, autojump_cl
     assert sum("<open" in frame for frame in server.heard) == 1
 
 
-# --- Matrix -------------------------------------------------------------------------------------------------------------
+# --- Matrix -------------------------------------------------------------------------------------------------
 
 
 async def test_matrix_repeats_a_refused_password_only_after_a_pause(autojump_clock):
@@ -156,7 +158,7 @@ async def test_a_homeserver_that_rejects_every_token_gets_few_logins_and_is_blam
     assert len(homeserver.asked("/login")) <= 4
 
 
-# --- Stream and Centrifugo ------------------------------------------------------------------------------------------------
+# --- Stream and Centrifugo ----------------------------------------------------------------------------------
 
 
 async def test_stream_repeats_a_refused_secret_less_and_less_often(odd, says, autojump_clock):
@@ -193,7 +195,9 @@ async def test_centrifugo_repeats_a_refused_connect_less_and_less_often(
 
 @pytest.fixture
 def issued(tmp_path, autojump_clock, odd):
-    """Return a shard whose `token_command` prints a file, and a function that writes a token with some seconds of life there."""
+    """Return a shard whose `token_command` prints a file, and a function that writes a token with some
+    seconds of life there.
+    """
     autojump_clock.autojump_threshold = math.inf  # the command runs in real time
 
     def issue(life_s):

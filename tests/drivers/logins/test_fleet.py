@@ -1,4 +1,6 @@
-"""A whole fleet on a described chat whose logins expire, are limited or are refused: what pages, and what the chat has to bear."""
+"""A whole fleet on a described chat whose logins expire, are limited or are refused: what pages, and what the
+chat has to bear.
+"""
 
 from collections import Counter
 from dataclasses import replace

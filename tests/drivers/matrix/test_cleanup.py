@@ -58,7 +58,8 @@ async def test_a_marked_room_is_deleted_only_if_the_user_is_its_creator_and_only
 
 
 async def purge(requests, events=(), status="complete", server_wall=9000.0):
-    """Remove the heartbeats from before second 1000 from one room, and add the body of each purge to `requests`.
+    """Remove the heartbeats from before second 1000 from one room, and add the body of each purge to
+    `requests`.
 
     `events` are given as sender, second and further fields.
     """

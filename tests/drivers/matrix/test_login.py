@@ -27,7 +27,7 @@ def opened(homeserver):
     return partial(open_on, homeserver)
 
 
-# --- the registration secret ----------------------------------------------------------------------------------------------
+# --- the registration secret --------------------------------------------------------------------------------
 
 
 async def test_users_are_created_once_and_log_in_after_that(homeserver, canaries, autojump_clock):
@@ -245,7 +245,7 @@ async def test_a_directory_that_cannot_keep_tokens_is_reported_before_a_login(
     assert homeserver.asked("/login") == []
 
 
-# --- tokens that expire ----------------------------------------------------------------------------------------------------
+# --- tokens that expire -------------------------------------------------------------------------------------
 
 
 class Expiring(Homeserver):
@@ -408,7 +408,7 @@ async def test_a_restart_after_the_end_of_a_kept_login_logs_in_again(canaries, t
     assert (homeserver.lapsed, len(homeserver.asked("/login"))) == (1, 2)
 
 
-# --- tokens from outside ---------------------------------------------------------------------------------------------------
+# --- tokens from outside ------------------------------------------------------------------------------------
 
 
 def listed(homeserver: Homeserver, *canaries) -> str:

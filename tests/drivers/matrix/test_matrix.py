@@ -58,7 +58,7 @@ async def driver(opened, canaries):
         yield driver
 
 
-# --- a heartbeat's way ----------------------------------------------------------------------------------------------
+# --- a heartbeat's way --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("shape", [Shape(), Shape(SHARD.channels[1], "large", "unicode")])
@@ -168,7 +168,7 @@ async def test_other_traffic_is_skipped_but_an_altered_heartbeat_is_reported(
         assert (await driver.replayed(receiver, [beat(sender, 9)], 0.0)).ids == set()
 
 
-# --- no answer is no evidence -----------------------------------------------------------------------------------------
+# --- no answer is no evidence -------------------------------------------------------------------------------
 
 
 async def test_heartbeats_newer_than_a_processs_data_are_unknown(
@@ -403,7 +403,7 @@ async def test_the_proxy_of_the_shard_is_used(canaries):
     await require_proxy(open_driver, CHAT, canaries[0])
 
 
-# --- too often ----------------------------------------------------------------------------------------------------------
+# --- too often ----------------------------------------------------------------------------------------------
 
 
 async def test_a_rate_limited_heartbeat_is_refused_once_with_the_wait_and_the_name_of_the_limit(
@@ -469,7 +469,7 @@ async def test_a_join_is_repeated_when_too_many_users_join_at_once(
         assert 14 < trio.current_time() - began_at <= 15
 
 
-# --- tokens ---------------------------------------------------------------------------------------------------------------
+# --- tokens -------------------------------------------------------------------------------------------------
 
 
 async def test_a_session_and_a_lookup_go_on_with_a_new_token_when_theirs_is_rejected(
@@ -559,7 +559,7 @@ async def test_concurrent_calls_with_a_rejected_token_need_one_login(
     assert len(homeserver.asked("/login")) == logins + 1
 
 
-# --- rooms, and the names of nodes -------------------------------------------------------------------------------
+# --- rooms, and the names of nodes --------------------------------------------------------------------------
 
 
 async def test_rooms_are_unlisted_and_outsiders_do_not_join_them(
@@ -646,7 +646,7 @@ async def test_the_build_is_synapses_version_and_never_that_of_a_proxy(
     assert (session.build, accepted.build) == (build, build)
 
 
-# --- several homeservers -----------------------------------------------------------------------------------------------------
+# --- several homeservers ------------------------------------------------------------------------------------
 
 
 async def test_several_homeservers_need_the_option_home(opened, homeserver, canaries, autojump_clock):
@@ -673,7 +673,7 @@ async def test_a_room_is_created_only_on_its_own_homeserver(opened, homeserver, 
     assert [len(members) for members in homeserver.rooms.values()] == [2, 2]
 
 
-# --- strange answers -----------------------------------------------------------------------------------------------------------
+# --- strange answers ----------------------------------------------------------------------------------------
 
 STRANGE = [
     b"",

@@ -1,4 +1,7 @@
-"""What the probes of Matrix make of unusual answers and hooks. `tests/servers/test_matrix_functions.py` runs them on a real Synapse."""
+"""What the probes of Matrix make of unusual answers and hooks.
+
+`tests/servers/test_matrix_functions.py` runs them on a real Synapse.
+"""
 
 import json
 from dataclasses import replace

@@ -36,7 +36,7 @@ def control(age_ns: int) -> list[tuple[int, int, bytes]]:
     return [(socket.SOL_SOCKET, SO_TIMESTAMPNS, payload)]
 
 
-# --- dating -------------------------------------------------------------------------------------------------------
+# --- dating -------------------------------------------------------------------------------------------------
 
 
 def test_a_kernel_timestamp_is_converted_to_monotonic_time():
@@ -184,7 +184,7 @@ async def test_a_read_that_completes_several_tls_records_is_coalesced(reads, sta
     assert seen == stamps
 
 
-# --- through the websocket client ----------------------------------------------------------------------------------
+# --- through the websocket client ---------------------------------------------------------------------------
 
 
 async def websocket_server(nursery, frames: list[list[bytes]], tls: ssl.SSLContext | None) -> int:

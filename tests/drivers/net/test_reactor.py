@@ -45,7 +45,10 @@ SIZE_MAX = 300
 
 
 def random_stream(random: Random) -> bytes:
-    """Return some frames as a server sends them. Often one of them breaks the protocol, or the last one is not complete."""
+    """Return some frames as a server sends them.
+
+    Often one of them breaks the protocol, or the last one is not complete.
+    """
     frames = [random_frame(random) for _ in range(random.randint(1, 6))]
     if random.random() < 0.5:
         frames.append(frame(random.choice([b"", b"\x03\xe8", b"\x03\xe9bye", b"\x0b\xb9", b"\x03"]), CLOSE))
@@ -147,7 +150,7 @@ async def test_any_stream_of_frames_is_decoded_as_by_the_librarys_client(seed):
     assert await seen_by_canary(lambda head: [bytes([one]) for one in head + data]) == expected
 
 
-# --- sockets --------------------------------------------------------------------------------------------------------
+# --- sockets ------------------------------------------------------------------------------------------------
 
 
 async def connected() -> tuple[trio.SocketStream, trio.SocketStream]:

@@ -1,4 +1,6 @@
-"""Certificate authorities that are renewed under a running driver, and environment variables that cannot be used."""
+"""Certificate authorities that are renewed under a running driver, and environment variables that cannot be
+used.
+"""
 
 import os
 import shutil
@@ -31,7 +33,10 @@ def no_earlier_warnings():
 
 
 def settings_in_use(settings: ssl.SSLContext) -> ssl.SSLContext:
-    """Return the settings that a new connection gets. They are another object each time that the files were read."""
+    """Return the settings that a new connection gets.
+
+    They are another object each time that the files were read.
+    """
     return settings.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="chat.example").context
 
 

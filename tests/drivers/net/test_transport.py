@@ -40,7 +40,8 @@ async def serving(nursery: trio.Nursery, answer) -> str:
 
 
 def answering(nursery: trio.Nursery, closed: list[int]):
-    """Return a function that opens connections in memory, numbered from 0, which answer each call after 0.1 s.
+    """Return a function that opens connections in memory, numbered from 0, which answer each call after
+    0.1 s.
 
     The number of each connection that was closed is added to `closed`.
     """
@@ -301,7 +302,10 @@ async def test_an_idle_tls_connection_is_used_again_unless_the_server_has_closed
 
 
 async def test_a_tls_connection_that_was_opened_ahead_carries_the_request(nursery):
-    """With TLS 1.3 the server sends session tickets after the handshake. They are not the end of the connection."""
+    """With TLS 1.3 the server sends session tickets after the handshake.
+
+    They are not the end of the connection.
+    """
     server, dialled = HttpsServer(), []
     trusted = ssl.create_default_context(cadata=server.use().decode())
     await nursery.start(server.serve)

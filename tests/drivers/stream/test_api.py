@@ -1,4 +1,6 @@
-"""Rejected tokens, versions of the API and rate limits: each is handled or reported without a false verdict."""
+"""Rejected tokens, versions of the API and rate limits: each is handled or reported without a false
+verdict.
+"""
 
 import json
 from dataclasses import replace
@@ -26,7 +28,7 @@ from canary.outputs.text import quoted
 TOKEN_LIFE_S, NAME_CHARS_MAX = 3600.0, 253
 """The limits are written as numbers here, so that a changed one fails a test."""
 
-# --- tokens --------------------------------------------------------------------------------------------------------
+# --- tokens -------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -70,7 +72,9 @@ async def test_tokens_are_signed_with_the_present_secret_after_a_refusal(network
 async def test_a_new_token_is_dated_back_if_the_clock_of_the_chat_is_a_little_slow(
     network, shard, canary, autojump_clock
 ):
-    """After a revocation a token has the present time, which a chat with a slow clock refuses as the future."""
+    """After a revocation a token has the present time, which a chat with a slow clock refuses as the
+    future.
+    """
     tokens = StreamTokenSigner(shard.secret, network)
     for code, ago_s in ((40, 0), (41, 60)):
         await trio.sleep(100)
@@ -172,7 +176,7 @@ async def test_a_token_that_expires_within_seconds_counts_against_the_chat(
     assert type(caught.value) is ending
 
 
-# --- versions ------------------------------------------------------------------------------------------------------
+# --- versions -----------------------------------------------------------------------------------------------
 
 
 def shard_without(gone, answer, status=404):
@@ -256,7 +260,9 @@ async def test_the_refusal_by_either_version_is_reported_and_not_the_missing_pat
 async def test_a_brief_404_does_not_change_the_version_and_a_rollback_is_followed(
     odd, odd_driver, canary, beat, autojump_clock
 ):
-    """A proxy may answer 404 while a node restarts, and a rollback may lead to a build that has version 1 only."""
+    """A proxy may answer 404 while a node restarts, and a rollback may lead to a build that has version 1
+    only.
+    """
     heartbeat = beat(canary)
     odd.rest = lambda request: httpx.Response(404, text="no such page")
     with pytest.raises(SendRefused, match="404"):
@@ -281,7 +287,7 @@ async def test_a_heartbeat_is_recognised_in_either_place_of_the_custom_field(
     assert (receipt.heartbeat, receipt.intact) == (message["id"], True)
 
 
-# --- limits --------------------------------------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------------------------
 
 
 def limits(remaining, reset_wall, limit="1000"):

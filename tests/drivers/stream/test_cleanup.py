@@ -1,4 +1,7 @@
-"""What the clean-up of Stream leaves alone. `test_stream_on_cluster.py` has what it deletes on the test cluster."""
+"""What the clean-up of Stream leaves alone.
+
+`test_stream_on_cluster.py` has what it deletes on the test cluster.
+"""
 
 import json
 from email.utils import formatdate

@@ -51,7 +51,7 @@ def canary(canaries):
     return canaries[0]
 
 
-# --- a session ----------------------------------------------------------------------------------------------------
+# --- a session ----------------------------------------------------------------------------------------------
 
 
 async def test_the_name_of_a_node_comes_from_its_headers_then_from_the_configuration(
@@ -142,7 +142,10 @@ async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, aut
 
 @pytest.fixture
 def receipt_with(odd, odd_driver, says, canary, beat, autojump_clock):
-    """Return a function that returns the receipt for an event with further fields. `{trace}` in them is the id of the heartbeat's trace."""
+    """Return a function that returns the receipt for an event with further fields.
+
+    `{trace}` in them is the id of the heartbeat's trace.
+    """
 
     async def receive(**fields):
         event = {"type": "message.new", "message": wire.encode(beat(canary), "drill", 1.0), **fields}
@@ -191,7 +194,7 @@ async def test_a_receipt_has_the_begin_of_the_fan_out_span(receipt_with, start_n
     assert (receipt.fan_out_span_id, receipt.fan_out_wall) == ("00f067aa0ba902b7", wall)
 
 
-# --- what is on the wire ------------------------------------------------------------------------------------------
+# --- what is on the wire ------------------------------------------------------------------------------------
 
 
 async def test_a_send_is_one_post_request_with_trace_context_and_without_notifications(
@@ -505,7 +508,7 @@ async def test_prepare_uses_the_first_address_that_answers(network, opened, cana
             await driver.prepare(canaries)
 
 
-# --- no session ---------------------------------------------------------------------------------------------------
+# --- no session ---------------------------------------------------------------------------------------------
 
 
 class SetClock:
@@ -790,7 +793,7 @@ async def test_https_on_an_http_port_is_reported_as_missing_tls(shard, nursery):
     assert "http://" in str(attaching)
 
 
-# --- the end of a session -----------------------------------------------------------------------------------------
+# --- the end of a session -----------------------------------------------------------------------------------
 
 
 async def ending(session, violation: bool) -> str:
@@ -871,7 +874,9 @@ async def test_missing_health_checks_end_the_session_although_events_arrive(
 
 
 async def test_a_stall_of_this_program_does_not_end_the_session(driver, canary, autojump_clock):
-    """The clock jumps as for a process that was stopped, often while a ping is out whose pong has already arrived."""
+    """The clock jumps as for a process that was stopped, often while a ping is out whose pong has already
+    arrived.
+    """
     async with driver.attach(canary) as session:
         for step in range(60):
             with trio.move_on_after(CHECK_EVERY_S + 0.0005 * (step % 20)):
@@ -903,7 +908,7 @@ async def test_an_exception_in_the_block_is_raised_unchanged(driver, canary, aut
             raise LookupError
 
 
-# --- sends that fail ----------------------------------------------------------------------------------------------
+# --- sends that fail ----------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -987,7 +992,10 @@ async def test_an_answer_for_another_heartbeat_is_no_acknowledgement(
 
 
 def certificate_required() -> httpx.ReadError:
-    """Return the error of a server that rejects the client's certificate. With TLS 1.3 it does so after the handshake."""
+    """Return the error of a server that rejects the client's certificate.
+
+    With TLS 1.3 it does so after the handshake.
+    """
     error = httpx.ReadError("")
     error.__cause__ = ssl.SSLError(ssl.SSL_ERROR_SSL, "alert")
     error.__cause__.reason = "TLSV13_ALERT_CERTIFICATE_REQUIRED"
@@ -1018,7 +1026,7 @@ async def test_a_network_failure_is_send_refused_only_without_a_connection(
     assert len(odd.requests) == 1, "a heartbeat is never sent twice"
 
 
-# --- look-ups that fail -------------------------------------------------------------------------------------------
+# --- look-ups that fail -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -1092,7 +1100,7 @@ async def test_an_answer_that_cannot_be_decompressed_counts_as_none(odd, odd_dri
         await odd_driver.stored(canary, [beat(canary)])
 
 
-# --- faults of this machine ---------------------------------------------------------------------------------------
+# --- faults of this machine ---------------------------------------------------------------------------------
 
 
 def unreachable(wrapper: type[Exception]) -> Exception:

@@ -107,7 +107,7 @@ async def test_heartbeats_between_all_pairs_of_nodes_are_delivered_stored_and_re
         assert sum(receipt.stamp is Stamp.KERNEL for receipt in receipts) > len(receipts) / 2
 
 
-# --- one node on another build -----------------------------------------------------------------------------------
+# --- one node on another build ------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -247,7 +247,7 @@ async def test_without_the_secret_users_prepare_and_look_up_with_the_tokens_of_a
         assert (await driver.replayed(receiver, [heartbeat], time.time() - 60)).ids == {heartbeat.id}
 
 
-# --- probes, many channels and the clean-up -----------------------------------------------------------------------
+# --- probes, many channels and the clean-up -----------------------------------------------------------------
 
 
 def renamed(canaries, prefix: str) -> list[Canary]:

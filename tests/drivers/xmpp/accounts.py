@@ -32,7 +32,10 @@ async def prepare(network, canary: Canary = CANARY, shard: Shard = SHARD) -> Non
 
 @asynccontextmanager
 async def prepared(server, shard: Shard = SHARD) -> AsyncIterator[XmppDriver]:
-    """Open a driver for `CANARY`, whose account exists. It does not measure the server's rate limit, which takes longer than most tests."""
+    """Open a driver for `CANARY`, whose account exists.
+
+    It does not measure the server's rate limit, which takes longer than most tests.
+    """
     server.passwords[CANARY.name] = PASSWORD
     async with open_driver(shard, "drill", 1.0, server) as driver:
         await driver.prepare([structs.replace(CANARY, sends=False)])

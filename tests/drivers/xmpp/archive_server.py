@@ -16,13 +16,22 @@ RESULT = (
     '<message xmlns="jabber:client"><result xmlns="urn:xmpp:mam:2" queryid="{query}" id="{number}">'
     '<forwarded xmlns="urn:xmpp:forward:0">{message}</forwarded></result></message>'
 )
-PREFERENCES = '<iq xmlns="jabber:client" type="result" id="{name}"><prefs xmlns="urn:xmpp:mam:2" default="{default}"/></iq>'
+PREFERENCES = (
+    '<iq xmlns="jabber:client" type="result" id="{name}"><prefs xmlns="urn:xmpp:mam:2" '
+    'default="{default}"/></iq>'
+)
 LAST = '<set xmlns="http://jabber.org/protocol/rsm"><last>&lt;&amp;{last}</last></set>'
-ANSWER = '<iq xmlns="jabber:client" type="result" id="{name}"><fin xmlns="urn:xmpp:mam:2" {complete}>{last}</fin></iq>'
+ANSWER = (
+    '<iq xmlns="jabber:client" type="result" id="{name}"><fin xmlns="urn:xmpp:mam:2" '
+    "{complete}>{last}</fin></iq>"
+)
 
 
 class ServerWithArchive(XmppServer):
-    """A server that archives every message. It returns `page` messages at a time, `search_s` seconds after the request."""
+    """A server that archives every message.
+
+    It returns `page` messages at a time, `search_s` seconds after the request.
+    """
 
     def __init__(self, nursery: trio.Nursery) -> None:
         super().__init__(nursery)

@@ -1,4 +1,7 @@
-"""Which rooms count as those of another server. `tests/servers/test_xmpp_federation.py` lets that server fail."""
+"""Which rooms count as those of another server.
+
+`tests/servers/test_xmpp_federation.py` lets that server fail.
+"""
 
 import pytest
 

@@ -24,7 +24,10 @@ STANZA_BYTES_MAX = 2**20
 """The limits are written as numbers here, so that a changed one fails a test."""
 
 STARTTLS, DIRECT = "xmpp://192.0.2.1", "xmpps://192.0.2.1"
-HEADER = "<?xml version='1.0'?><stream:stream xmlns='jabber:client' xmlns:stream='http://etherx.jabber.org/streams' id='s1'>"
+HEADER = (
+    "<?xml version='1.0'?><stream:stream xmlns='jabber:client' "
+    "xmlns:stream='http://etherx.jabber.org/streams' id='s1'>"
+)
 
 
 class There(Sockets):
@@ -216,7 +219,7 @@ async def test_a_server_that_does_not_end_its_stream_is_left_after_a_second(auto
     assert trio.current_time() - began_at == pytest.approx(1.0)
 
 
-# --- parsing ------------------------------------------------------------------------------------------------------
+# --- parsing ------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """The XMPP driver: login, unusual servers, and every error that it raises.
 
-A test that takes `autojump_clock` runs in virtual time. SCRAM hashes in a thread, for which that clock does not wait.
+A test that takes `autojump_clock` runs in virtual time. SCRAM hashes in a thread, for which that clock does
+not wait.
 """
 
 import re
@@ -53,7 +54,7 @@ async def driver(server: XmppServer) -> AsyncIterator[XmppDriver]:
         yield driver
 
 
-# --- a session ----------------------------------------------------------------------------------------------------
+# --- a session ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("shape", [Shape(), Shape(SHARD.channels[1], "large", "unicode")])
@@ -72,7 +73,10 @@ async def test_a_heartbeat_is_accepted_and_received_by_its_sender(driver, beat, 
 
 
 async def test_a_heartbeat_is_sent_over_the_newest_session(driver, beat, attached_apart, autojump_clock):
-    """The old one ends soon when a session is renewed. The server returns each message on its own connection."""
+    """The old one ends soon when a session is renewed.
+
+    The server returns each message on its own connection.
+    """
     canary = structs.replace(CANARY, node="")
     close_previous = await attached_apart(driver, canary)
 
@@ -230,7 +234,7 @@ async def test_a_stream_that_the_server_ends_is_no_violation(
     assert not caught.value.violation
 
 
-# --- resuming -----------------------------------------------------------------------------------------------------
+# --- resuming -----------------------------------------------------------------------------------------------
 
 
 async def break_session(driver, server):
@@ -352,7 +356,7 @@ async def test_a_lookup_does_not_resume_or_replace_a_broken_session(driver, serv
     assert len(server.connections) == 4  # one prepared the server
 
 
-# --- sending ------------------------------------------------------------------------------------------------------
+# --- sending ------------------------------------------------------------------------------------------------
 
 
 async def test_a_heartbeat_is_sent_to_each_member_and_to_no_outsider(driver, server, beat, autojump_clock):
@@ -497,7 +501,7 @@ async def test_a_lookup_on_a_server_without_an_archive_raises_look_failed(driver
     assert remarks[1:] == ["", ""]
 
 
-# --- getting in ---------------------------------------------------------------------------------------------------
+# --- getting in ---------------------------------------------------------------------------------------------
 
 
 async def test_the_proxy_of_the_shard_is_used():
@@ -569,7 +573,8 @@ async def test_a_missing_account_is_created_if_the_server_allows_it(server, auto
         assert server.passwords == {"tweety": PASSWORD}
         await driver.prepare([CANARY])
     assert sum("jabber:iq:register" in frame for frame in server.heard) == 1
-    # ejabberd bans an address after 20 failed logins. The successful login after the registration sets the count to zero.
+    # ejabberd bans an address after 20 failed logins. The successful login after the registration sets the
+    # count to zero.
     kinds = [fromstring(frame).tag.rpartition("}")[2] for frame in server.heard]
     assert kinds[:5] == ["open", "auth", "iq", "auth", "close"]
     assert fromstring(server.heard[0]).get("to") == "chat.test"
@@ -669,7 +674,10 @@ async def test_if_the_server_registers_no_accounts_the_error_lists_those_to_crea
         ("open", "<html/>", WrongProtocol, "does not speak XMPP"),
         (
             "open",
-            '<e:error xmlns:e="http://etherx.jabber.org/streams"><policy-violation/><e:text>Too many logins</e:text></e:error>',
+            (
+                '<e:error xmlns:e="http://etherx.jabber.org/streams"><policy-violation/><e:text>Too many '
+                "logins</e:text></e:error>"
+            ),
             LoginHeld,
             r"policy-violation \(Too many logins\)",
         ),
@@ -711,7 +719,7 @@ async def test_a_login_has_a_timeout(driver, server, autojump_clock):
     assert caught.value.violation
 
 
-# --- rooms --------------------------------------------------------------------------------------------------------
+# --- rooms --------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

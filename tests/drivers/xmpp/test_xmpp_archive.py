@@ -1,4 +1,6 @@
-"""Lookups in an XMPP archive (XEP-0313): what counts as found, how far it is read, and how much it is used."""
+"""Lookups in an XMPP archive (XEP-0313): what counts as found, how far it is read, and how much it is
+used.
+"""
 
 import pytest
 import trio

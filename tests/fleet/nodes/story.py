@@ -64,7 +64,10 @@ def config_with(line: str):
 
 
 class ChatWithUsers(Chat):
-    """Has spare users, and refuses the sessions of one account. `banned` is an account or an address that gets HTTP 401."""
+    """Has spare users, and refuses the sessions of one account.
+
+    `banned` is an account or an address that gets HTTP 401.
+    """
 
     refused = banned = ""
 
@@ -136,10 +139,12 @@ def play(
     before: Callable[[World], None] = lambda world: None,
     period_s: float = 2.0,
 ) -> Story:
-    """Run three canaries until `script` returns, which begins after 3 s, or until they have sent `beats` heartbeats.
+    """Run three canaries until `script` returns, which begins after 3 s, or until they have sent `beats`
+    heartbeats.
 
-    The name lists `nodes` that work, and the addresses `dead`. `line` is added to the shard's table. `before` is called
-    before the start. Tests for false alarms set `period_s` to 1, since more heartbeats then meet each gap.
+    The name lists `nodes` that work, and the addresses `dead`. `line` is added to the shard's table. `before`
+    is called before the start. Tests for false alarms set `period_s` to 1, since more heartbeats then meet
+    each gap.
     """
     config = with_period(config_with(f'url = "http://chat"\n{line}'), period_s)
     clock, stories = VirtualClock(), list[Story]()

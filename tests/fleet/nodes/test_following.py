@@ -1,4 +1,7 @@
-"""A whole fleet on a shard with `address_per_node`, in virtual time. The simulated chat has the nodes and the resolver."""
+"""A whole fleet on a shard with `address_per_node`, in virtual time.
+
+The simulated chat has the nodes and the resolver.
+"""
 
 import socket
 from collections.abc import Callable

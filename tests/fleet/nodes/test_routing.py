@@ -1,4 +1,7 @@
-"""Calls and sessions of a routed driver on real sockets. The system cannot resolve `chat.example`, so only a pin leads to a server."""
+"""Calls and sessions of a routed driver on real sockets.
+
+The system cannot resolve `chat.example`, so only a pin leads to a server.
+"""
 
 import ssl
 from dataclasses import replace

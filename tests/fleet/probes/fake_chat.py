@@ -1,4 +1,6 @@
-"""A chat in memory with all functions, as a `ProbeDriver`, and a run of the probes against it in virtual time."""
+"""A chat in memory with all functions, as a `ProbeDriver`, and a run of the probes against it in virtual
+time.
+"""
 
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -68,7 +70,9 @@ class FakeSession:
 
 @dataclass
 class FakeChat:
-    """`broken` has the functions that fail without an error: for all, or only for users of the node `broken_at`."""
+    """`broken` has the functions that fail without an error: for all, or only for users of the node
+    `broken_at`.
+    """
 
     broken: set[str] = field(default_factory=set)
     broken_at: str = ""
@@ -337,7 +341,8 @@ def run(
     expects_bugs: bool = False,
     gap_s: float = 0.0,
 ) -> Run:
-    """Run the probes until `timeline` returns, or for so many seconds; with `probe_rounds` until these are done.
+    """Run the probes until `timeline` returns, or for so many seconds; with `probe_rounds` until these are
+    done.
 
     A bug that ends a task fails the test, unless `expects_bugs` is set.
     """

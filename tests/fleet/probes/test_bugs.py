@@ -1,4 +1,6 @@
-"""A bug in any task of the probes, or a session that ends at the wrong moment, neither ends them nor counts against the chat."""
+"""A bug in any task of the probes, or a session that ends at the wrong moment, neither ends them nor counts
+against the chat.
+"""
 
 from collections import Counter
 from collections.abc import Iterator

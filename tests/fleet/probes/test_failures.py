@@ -1,4 +1,6 @@
-"""What follows from a failed probe, with the real fleet and the real judge: the pace, late results, and rate limits."""
+"""What follows from a failed probe, with the real fleet and the real judge: the pace, late results, and rate
+limits.
+"""
 
 from collections import Counter
 from dataclasses import replace
@@ -18,7 +20,10 @@ BEGIN_S = 70.0
 
 
 def play(chat: FakeChat, *names: str, nodes: int = 3, broken_s: float = inf, until: float = 300) -> Run:
-    """Run the probes of these functions. `broken` of the chat applies only from `BEGIN_S` on, for `broken_s`."""
+    """Run the probes of these functions.
+
+    `broken` of the chat applies only from `BEGIN_S` on, for `broken_s`.
+    """
     broken, chat.broken = chat.broken, set()
 
     async def timeline() -> None:
@@ -36,7 +41,10 @@ def times_of(result: Run, kind: type[do.Action], since: float = 0.0) -> list[flo
 
 
 class Backlog(FakeChat):
-    """Delivers the events of the functions in `broken` after `delay_s`. Those of typing all have the same key, as on Stream."""
+    """Delivers the events of the functions in `broken` after `delay_s`.
+
+    Those of typing all have the same key, as on Stream.
+    """
 
     delay_s = 60.0
 
@@ -87,7 +95,9 @@ def test_after_the_fix_the_extra_probes_take_the_routes_that_have_failed():
 
 
 class ShortLog(FakeChat):
-    """While `catch_up` is in `broken`, only a user that was offline for more than ten seconds misses its messages."""
+    """While `catch_up` is in `broken`, only a user that was offline for more than ten seconds misses its
+    messages.
+    """
 
     def _fails(self, function, user) -> bool:
         if function != "catch_up":
@@ -258,7 +268,10 @@ def test_sessions_that_are_closed_again_and_again_do_not_hide_a_broken_function(
 
 
 class SomeUsersFail(FakeChat):
-    """While `broken` names users, they get no events. If `is_down`, they cannot connect or make a call either."""
+    """While `broken` names users, they get no events.
+
+    If `is_down`, they cannot connect or make a call either.
+    """
 
     is_down = False
 
@@ -296,7 +309,9 @@ def test_users_that_fail_as_accounts_are_one_incident_that_names_them_and_no_nod
 
 
 class OneNodeIsDeaf(FakeChat):
-    """A balancer leads the first sessions of one user to a node that passes on no events, and all others to healthy nodes."""
+    """A balancer leads the first sessions of one user to a node that passes on no events, and all others to
+    healthy nodes.
+    """
 
     def _emit(self, function, users, notice, key, **more) -> None:
         sessions = Counter(name for _, name, action in self.calls if action is None)

@@ -1,4 +1,6 @@
-"""Each function passes on a healthy chat and fails alone on a broken one, and the probes leave nothing behind."""
+"""Each function passes on a healthy chat and fails alone on a broken one, and the probes leave nothing
+behind.
+"""
 
 from collections import Counter
 from itertools import pairwise

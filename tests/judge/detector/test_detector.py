@@ -1,4 +1,6 @@
-"""The detector pages a healthy fleet no more often than its budget allows, and a failing one within a few heartbeats."""
+"""The detector pages a healthy fleet no more often than its budget allows, and a failing one within a few
+heartbeats.
+"""
 
 from collections.abc import Callable
 from itertools import count
@@ -57,14 +59,17 @@ def end_of(kind: Kind, rig: Rig, route: Route | None = None) -> Route:
     return Route(route.sender, route.sender)
 
 
-# --- false alarms ---------------------------------------------------------------------------------------------------
+# --- false alarms -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("missing", [independently, by_message, all_at_once])
 def test_a_healthy_fleet_pages_no_more_often_than_the_budget_allows(
     missing: Callable[[float], Missing],
 ) -> None:
-    """The bound is proved for any dependence between routes. Measured, pages are 2 to 8 times rarer than it allows."""
+    """The bound is proved for any dependence between routes.
+
+    Measured, pages are 2 to 8 times rarer than it allows.
+    """
     budget_rounds, rounds = 300, 1_500
     assert false_pages(missing(0.001), budget_rounds, rounds, Random(13)) * budget_rounds <= rounds
 
@@ -90,7 +95,7 @@ def test_evaluating_silence_before_the_deadline_keeps_the_budget(by_message: boo
     assert suspects * budget_rounds <= rounds
 
 
-# --- how soon ------------------------------------------------------------------------------------------------------
+# --- how soon -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("side", [3, 6])
@@ -187,7 +192,8 @@ def test_a_group_has_no_evidence_before_all_its_heartbeats_are_due() -> None:
     early = rig.detector.evidence("shard-0").suspect_rounds
     rig.tell(Live.EXPECTED, second, 50.9, 50.9)
     rig.detector.advance(50.9)
-    # The second route's round has begun and adds 1. The group's round added 1 from its beginning, and has not changed.
+    # The second route's round has begun and adds 1. The group's round added 1 from its beginning, and has not
+    # changed.
     assert rig.detector.evidence("shard-0").suspect_rounds == pytest.approx(early + 0.25 * LIVE_WEIGHT)
 
 
@@ -487,11 +493,13 @@ def test_a_miss_is_evaluated_at_once() -> None:
     assert rig.detector.next_deadline() is None
 
 
-# --- other kinds of failure ----------------------------------------------------------------------------------------
+# --- other kinds of failure ---------------------------------------------------------------------------------
 
 
 def until_page(rig: Rig, kind: Kind, route: Route, share: float = 1.0, each_s: float = 1.0) -> int:
-    """Return the number of trials until the shard pages, with one trial every `each_s` of which this share fails."""
+    """Return the number of trials until the shard pages, with one trial every `each_s` of which this share
+    fails.
+    """
     random = Random(1)
     for number in range(1, 20_000):
         failed = kind if random.random() < share else None
@@ -710,7 +718,9 @@ def test_the_loss_of_a_shard_that_always_loses_some_is_learned_and_reported() ->
 
 @pytest.mark.slow
 def test_a_shard_that_is_probed_more_often_is_not_reported_as_late_sooner() -> None:
-    """With five heartbeats in each slot, each one is a round of its own; the slowest of a slot does not stand for all."""
+    """With five heartbeats in each slot, each one is a round of its own; the slowest of a slot does not stand
+    for all.
+    """
     rig, random = Rig(grid(1, 2, 2)), Random(1)
     for slot in range(2500):
         probes = 1 if slot < 500 else 5

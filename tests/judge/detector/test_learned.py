@@ -16,7 +16,7 @@ def latency_s(random: Random) -> float:
     return random.lognormvariate(-2.8, 0.6)
 
 
-# --- latencies -----------------------------------------------------------------------------------------------------
+# --- latencies ----------------------------------------------------------------------------------------------
 
 ROUTE = Route("sender", "receiver")
 
@@ -127,7 +127,7 @@ def test_old_latencies_are_forgotten() -> None:
     assert latencies.exceeded(1.0) == (True, True)
 
 
-# --- silences ------------------------------------------------------------------------------------------------------
+# --- silences -----------------------------------------------------------------------------------------------
 
 
 def test_a_route_and_its_shard_forget_old_silences() -> None:
@@ -158,7 +158,7 @@ def test_a_route_without_samples_uses_those_of_the_whole_shard() -> None:
     assert Silences(Silences(None)).survival(1.0) == 1.0
 
 
-# --- losses --------------------------------------------------------------------------------------------------------
+# --- losses -------------------------------------------------------------------------------------------------
 
 
 def test_the_tolerated_loss_is_at_least_the_floor_and_not_learned_from_few_heartbeats() -> None:

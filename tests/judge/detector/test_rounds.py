@@ -21,7 +21,9 @@ def learned(place: int = 0) -> LearnedRoute:
 
 
 def round_of(*states: Live | None, closed: bool = True) -> Round:
-    """Return a round with one heartbeat in each of these states, due at 0 s, 1 s and so on; None is not sent yet."""
+    """Return a round with one heartbeat in each of these states, due at 0 s, 1 s and so on; None is not sent
+    yet.
+    """
     made = Round(0, 0, [learned(place) for place in range(len(states))], TOLERATED, closed)
     made.live, made.due_at = [*states], [float(place) for place in range(len(states))]
     return made

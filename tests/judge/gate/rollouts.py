@@ -51,7 +51,9 @@ def routes_of(builds: tuple[str, ...], node: int, lane: int) -> list[tuple[Route
 
 @dataclass
 class Fleet:
-    """Simulates a shard for a gate: each node has receivers from two regions, and several senders (lanes) at 1 Hz."""
+    """Simulates a shard for a gate: each node has receivers from two regions, and several senders (lanes) at
+    1 Hz.
+    """
 
     builds: tuple[str, ...] = (NEW, OLD, OLD)
     lost: Lost = nothing
@@ -123,8 +125,8 @@ class Fleet:
 def heartbeats_to_answer(loss: float, seed: int, receivers: int = 1) -> tuple[GateAnswer, int]:
     """Return the gate's answer and the number of heartbeats until then.
 
-    One sender and its receivers are on one node of the candidate. Each heartbeat settles at once, and all receivers
-    miss the same ones.
+    One sender and its receivers are on one node of the candidate. Each heartbeat settles at once, and all
+    receivers miss the same ones.
     """
     random = Random(seed)
     gate = new_gate()

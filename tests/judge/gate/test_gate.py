@@ -43,7 +43,7 @@ def everywhere(share: float) -> Lost:
     return lambda labels: share
 
 
-# --- promote -------------------------------------------------------------------------------------------------------
+# --- promote ------------------------------------------------------------------------------------------------
 
 
 def test_each_answer_has_the_documented_exit_code():
@@ -90,7 +90,7 @@ def test_a_build_with_the_loss_to_exclude_is_not_promoted_although_arrivals_are_
     assert GateAnswer.PROMOTE not in answers
 
 
-# --- roll back -----------------------------------------------------------------------------------------------------
+# --- roll back ----------------------------------------------------------------------------------------------
 
 
 def test_a_build_that_delivers_only_to_its_own_node_is_rolled_back_within_six_seconds():
@@ -272,7 +272,7 @@ def test_only_sessions_that_the_candidate_ends_are_listed_and_no_failed_attempts
     assert gate.give_up(100.0).wrong == wrong
 
 
-# --- hold ----------------------------------------------------------------------------------------------------------
+# --- hold ---------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -359,7 +359,7 @@ def test_losses_of_a_third_build_are_ignored_if_a_baseline_is_named():
     assert {path.stratum.received for path in decision.strata} == {NEW, OLD}
 
 
-# --- one message after the other -----------------------------------------------------------------------------------
+# --- one message after the other ----------------------------------------------------------------------------
 
 NEW_NODE, OLD_NODE = End("us", "n0", NEW), End("us", "n1", OLD)
 
@@ -611,7 +611,7 @@ def test_a_short_stall_does_not_void_a_gate_that_observed_enough():
     assert script.gate.give_up(9.0).reason is Reason.NOT_COVERED
 
 
-# --- how soon, and how often wrong: bar 16, on one route -----------------------------------------------------------
+# --- how soon, and how often wrong: bar 16, on one route ----------------------------------------------------
 
 
 def measured(loss: float, gates: int, answer: GateAnswer) -> tuple[float, float]:

@@ -1,4 +1,6 @@
-"""The gate rolls back a build that is slower than the baseline, and promotes others as soon as without this test."""
+"""The gate rolls back a build that is slower than the baseline, and promotes others as soon as without this
+test.
+"""
 
 from collections.abc import Callable
 from itertools import product
@@ -89,7 +91,10 @@ def test_a_gate_that_ends_while_the_latency_is_in_doubt_names_the_path():
     ids=["rollback", "promotion"],
 )
 def test_the_evidence_for_a_wrong_answer_has_the_mean_one(share, evidence):
-    """So by Ville's inequality it reaches `BOUND` in one gate of `BOUND` at most. The mean is over all courses of six messages."""
+    """So by Ville's inequality it reaches `BOUND` in one gate of `BOUND` at most.
+
+    The mean is over all courses of six messages.
+    """
     mean = 0.0
     for course in product((False, True), repeat=6):
         test = LatencyTest(0.1)

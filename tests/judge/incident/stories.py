@@ -47,7 +47,10 @@ OFFSET_S = 1_000_000.0
 
 @dataclass
 class Story:
-    """Simulates a fleet with one heartbeat per second and sender. A missing one is overdue after 3 s and missed after 5 s."""
+    """Simulates a fleet with one heartbeat per second and sender.
+
+    A missing one is overdue after 3 s and missed after 5 s.
+    """
 
     places: list[Place] = field(default_factory=both_regions_per_node)
     carried: tuple[Incident, ...] = ()

@@ -58,7 +58,9 @@ def incident(
 
 
 def merged(**agents: list[Incident]) -> list[tuple[str, list[str]]]:
-    """Merge the incidents of the agents, and return the id of each result with the agents that reported it."""
+    """Merge the incidents of the agents, and return the id of each result with the agents that reported
+    it.
+    """
     records = [AgentIncident(agent, one) for agent, incidents in agents.items() for one in incidents]
     return [(one.incident.id, [record.agent for record in one.seen_by]) for one in merge_incidents(records)]
 

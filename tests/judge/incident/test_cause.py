@@ -1,4 +1,6 @@
-"""Several faults at once: each cause is one incident with its kind, scope, onset and end, and one cause is never two."""
+"""Several faults at once: each cause is one incident with its kind, scope, onset and end, and one cause is
+never two.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -81,11 +83,13 @@ def opened(story: Story) -> int:
     return [change.change for change in story.changes].count(Change.OPENED)
 
 
-# --- faults at once --------------------------------------------------------------------------------------------------
+# --- faults at once -----------------------------------------------------------------------------------------
 
 
 def two_silences(paths: Paths | None = None) -> Story:
-    """Simulate ten good seconds, then a node whose messages reach no client and another whose clients receive no messages."""
+    """Simulate ten good seconds, then a node whose messages reach no client and another whose clients receive
+    no messages.
+    """
     story = Story(own_region_per_node(), detection=SHORT, paths=paths)
     story.play(10)
     story.loss = any_of(from_node("us-0"), to_node("us-2"))
@@ -271,7 +275,9 @@ def test_two_incidents_continue_after_a_restart_and_end_one_after_the_other() ->
 
 
 def test_an_open_incident_of_an_earlier_version_that_holds_two_faults_continues_under_its_id() -> None:
-    """Until each cause had an incident of its own, one incident held every shard and every kind that paged."""
+    """Until each cause had an incident of its own, one incident held every shard and every kind that
+    paged.
+    """
     (first, _) = latest(two_silences())
     old = structs.replace(first, shards=("us", "sg"), also=(Kind.DUPLICATED,))
     story = Story(own_region_per_node(), carried=(old,), now=500, detection=SHORT)
@@ -301,7 +307,7 @@ def test_incidents_that_open_in_the_same_second_have_different_ids() -> None:
     assert [(one.change, one.failure.id) for one in changes] == [(Change.OPENED, "5"), (Change.OPENED, "6")]
 
 
-# --- one cause -------------------------------------------------------------------------------------------------------
+# --- one cause ----------------------------------------------------------------------------------------------
 
 
 def test_a_rollout_that_breaks_two_shards_one_node_after_the_other_is_one_incident() -> None:
@@ -452,7 +458,7 @@ def test_a_small_loss_everywhere_is_one_incident(seed: int) -> None:
     assert opened(story) == 1
 
 
-# --- the relation of two faults --------------------------------------------------------------------------------------
+# --- the relation of two faults -----------------------------------------------------------------------------
 
 
 def fault(kind: Kind, rule: str, onset_at: float = 0.0, reason: str = "", builds: int = 0) -> Fault:

@@ -1,4 +1,6 @@
-"""The life of an incident: how it opens, which kind and scope it has during a rollout, and when it is resolved."""
+"""The life of an incident: how it opens, which kind and scope it has during a rollout, and when it is
+resolved.
+"""
 
 from collections.abc import Callable, Iterator
 from itertools import count, pairwise
@@ -40,7 +42,7 @@ from tests.support.places import (
     said,
 )
 
-# --- the life of an incident ---------------------------------------------------------------------------------------
+# --- the life of an incident --------------------------------------------------------------------------------
 
 
 def a_rollout_begun(places: Callable[[], list[Place]] = both_regions_per_node) -> Story:
@@ -199,7 +201,7 @@ def test_a_single_late_heartbeat_does_not_change_the_kind() -> None:
     assert {change.incident.kind for change in story.changes} == {Kind.UNDELIVERED}
 
 
-# --- other kinds of failure ----------------------------------------------------------------------------------------
+# --- other kinds of failure ---------------------------------------------------------------------------------
 
 
 def where(scope: Scope) -> tuple[str, Rate, Rate]:
@@ -235,7 +237,10 @@ def test_refused_sends_open_an_incident_of_kind_rejected() -> None:
 
 
 def test_a_trial_that_failed_in_another_way_counts_as_good() -> None:
-    """One node refuses sends, another does not answer. A refusal is a good trial for `unacked`, and the other way round."""
+    """One node refuses sends, another does not answer.
+
+    A refusal is a good trial for `unacked`, and the other way round.
+    """
     story = Story()
     answers = {"us-0": Kind.REJECTED, "us-1": Kind.UNACKED}
     story.tries = {Aspect.SEND: lambda labels: answers.get(labels.sender.node)}
@@ -323,7 +328,9 @@ def test_a_lookup_that_never_succeeds_counts_once_as_stale_and_once_as_lost() ->
 
 
 def test_lookups_by_any_canary_show_that_a_sender_has_recovered() -> None:
-    """A missing heartbeat is looked up by the first receiver that misses it, one that arrived by any receiver."""
+    """A missing heartbeat is looked up by the first receiver that misses it, one that arrived by any
+    receiver.
+    """
     story = Story(detection=Detection(resolve_hold_s=5))
     looks = {
         route: labels
@@ -431,7 +438,7 @@ def test_the_reason_is_the_most_frequent_error_text_regardless_of_its_numbers() 
     assert story.symptoms()[Kind.REJECTED].reason() == "HTTP 400: a message with ID e1.us.3 exists"
 
 
-# --- the end -------------------------------------------------------------------------------------------------------
+# --- the end ------------------------------------------------------------------------------------------------
 
 
 def resolution(changes: list[IncidentChanged]) -> IncidentChanged:
@@ -486,7 +493,8 @@ def test_a_small_loss_needs_more_clean_messages_to_resolve() -> None:
     story.loss = lambda labels: 0.0
     changes = story.play(400)
     resolved = resolution(changes)
-    # ln 100 / (0.03 / 2) = 305 clean messages of one sender at 1 Hz. The measured loss differs a little from 3 %.
+    # ln 100 / (0.03 / 2) = 305 clean messages of one sender at 1 Hz. The measured loss differs a little from
+    # 3 %.
     assert 260 < resolved.at - began_at < 320
     announced = [one.incident.recovering.resolves_wall for one in changes if one.incident.recovering]
     assert announced[0] == pytest.approx(resolved.incident.resolved_wall, abs=10)
@@ -511,7 +519,8 @@ def test_a_miss_resets_the_count_of_clean_messages() -> None:
     story.play(1)
     story.loss = lambda labels: 0.0
     resolved = resolution(story.play(650, evaluate_every=10))
-    # After one miss in 130 messages the loss seems smaller, so the weights of the sequential test decide: 597 clean messages.
+    # After one miss in 130 messages the loss seems smaller, so the weights of the sequential test decide: 597
+    # clean messages.
     assert 550 < resolved.at - 331 < 650
 
 
@@ -665,7 +674,10 @@ def test_an_incident_is_resolved_when_the_last_of_its_kinds_is_over() -> None:
 
 
 def test_a_shard_that_is_late_as_rarely_as_in_health_has_recovered() -> None:
-    """Two arrivals in three were late. Afterwards one in a hundred is, which is the normal share above q99."""
+    """Two arrivals in three were late.
+
+    Afterwards one in a hundred is, which is the normal share above q99.
+    """
     story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
     share = 0.66
     story.tries = {Aspect.ARRIVAL: lambda labels: Kind.LATE if story.random.random() < share else None}
@@ -782,11 +794,13 @@ def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
     assert len(story.symptoms()[Kind.UNDELIVERED].counts._cells) == CELLS_MAX
 
 
-# --- a remote shard ------------------------------------------------------------------------------------------------
+# --- a remote shard -----------------------------------------------------------------------------------------
 
 
 def cut_off(kind: Kind, aspect: Aspect, **story: Any) -> Story:
-    """Simulate the agent of the region `us`, for which every check of this aspect fails on the remote shard `sg`."""
+    """Simulate the agent of the region `us`, for which every check of this aspect fails on the remote shard
+    `sg`.
+    """
     return Story(
         places=[place for place in both_regions_per_node() if place.region == "us"],
         tries={aspect: lambda labels: kind if labels.shard == "sg" else None},

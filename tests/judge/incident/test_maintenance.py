@@ -39,7 +39,7 @@ def decision(changed: IncidentChanged):
     return changed.incident.maintenance, changed.incident.paged_wall
 
 
-# --- the decision ------------------------------------------------------------------------------------------------------
+# --- the decision -------------------------------------------------------------------------------------------
 
 
 def test_without_maintenance_an_alert_is_sent_at_once():
@@ -172,7 +172,7 @@ def test_the_current_maintenance_covers_shards():
     assert current.reason(["us-east"]) == ""
 
 
-# --- the time ----------------------------------------------------------------------------------------------------------
+# --- the time -----------------------------------------------------------------------------------------------
 
 NIGHTLY = RecurringMaintenance("nightly", "02:30", 3600.0, "Europe/Berlin", "backup")
 

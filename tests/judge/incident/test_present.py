@@ -1,4 +1,7 @@
-"""An open incident describes what fails now, and afterwards its past. A whole fleet meets faults that turn into others."""
+"""An open incident describes what fails now, and afterwards its past.
+
+A whole fleet meets faults that turn into others.
+"""
 
 from dataclasses import replace
 from itertools import count

@@ -60,7 +60,7 @@ def clean(one: Recovery, now: float) -> int:
     raise AssertionError
 
 
-# --- recovery --------------------------------------------------------------------------------------------------------
+# --- recovery -----------------------------------------------------------------------------------------------
 
 
 def test_a_smaller_loss_needs_more_good_trials_to_be_refuted():
@@ -103,7 +103,7 @@ def test_without_strict_only_several_failed_trials_reset_the_quiet_time():
     assert one.quiet_s_if_over(213.0, HOLD_S) is None
 
 
-# --- lookups ---------------------------------------------------------------------------------------------------------
+# --- lookups ------------------------------------------------------------------------------------------------
 
 
 def names() -> Iterator[HeartbeatId]:
@@ -171,7 +171,10 @@ def test_a_symptom_starts_with_the_routes_and_the_reason_of_an_earlier_run():
 
 @pytest.mark.parametrize("expected_on", ["n1", "n2"])
 def test_in_the_place_of_another_incident_only_successes_count_for_the_recovery(expected_on):
-    """Otherwise two incidents in one place never end. The node that accepts a heartbeat may be known only with its result."""
+    """Otherwise two incidents in one place never end.
+
+    The node that accepts a heartbeat may be known only with its result.
+    """
     route = Route(CanaryName("ann"), CanaryName("ben"))
     failure = Symptom(Kind.UNDELIVERED, Detection(), 0.0, replace(CARRIED, routes=(route,)))
     failure.exclude(IncidentId("other"), Exclusion(((("sender.node", "n2"),),)), ())

@@ -1,4 +1,6 @@
-"""A rollout that breaks a canary's own account, through the whole judge: it is one incident from its first node on."""
+"""A rollout that breaks a canary's own account, through the whole judge: it is one incident from its first
+node on.
+"""
 
 from dataclasses import replace
 
@@ -16,7 +18,10 @@ DEAF = PLAN.canaries[0].name
 
 
 class Rollout(ProbedFleet):
-    """The account of the canary on n1 gets no messages on the nodes in `broken`. `dead` gets none for any account."""
+    """The account of the canary on n1 gets no messages on the nodes in `broken`.
+
+    `dead` gets none for any account.
+    """
 
     def __init__(self) -> None:
         self.broken: set[str] = set()

@@ -60,7 +60,9 @@ def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, m
 
 
 def differences(one: list[Counter], other: list[Counter]) -> list[Counter]:
-    """Return the first findings that only one of two runs has. pytest needs minutes to compare whole runs that differ."""
+    """Return the first findings that only one of two runs has. pytest needs minutes to compare whole runs
+    that differ.
+    """
     return [
         (mine - theirs) + (theirs - mine) for mine, theirs in zip(one, other, strict=True) if mine != theirs
     ][:1]

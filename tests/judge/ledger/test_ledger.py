@@ -43,7 +43,7 @@ from tests.judge.ledger_rig import (
 )
 from tests.support.golden import assert_golden
 
-# --- delivered and late ----------------------------------------------------------------------------------------------
+# --- delivered and late -------------------------------------------------------------------------------------
 
 
 def test_a_heartbeat_in_time_is_delivered_with_its_latency_from_the_intended_time():
@@ -161,7 +161,7 @@ def test_a_late_arrival_that_is_observed_before_the_deadline_was_handled_is_miss
     assert rig.verdicts(beat) == [Verdict.LATE]
 
 
-# --- restart ---------------------------------------------------------------------------------------------------------
+# --- restart ------------------------------------------------------------------------------------------------
 
 
 def resumed(rig: Rig, due_at: float, sender: CanaryName = SENDER) -> Heartbeat:
@@ -232,7 +232,7 @@ def test_each_period_reports_a_trial_of_every_session():
     assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
 
 
-# --- limits ----------------------------------------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------------------------
 
 
 def test_skipped_slots_and_facts_about_unknown_heartbeats_are_ignored():

@@ -19,7 +19,7 @@ from canary.events import (
 from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, Rig, unanswered
 from tests.support.golden import assert_golden
 
-# --- what the shard answered -----------------------------------------------------------------------------------------
+# --- what the shard answered --------------------------------------------------------------------------------
 
 
 def test_an_answer_is_one_trial_of_the_send_and_reports_an_earlier_arrival_with_the_accepting_node():
@@ -142,7 +142,7 @@ def test_an_arrival_without_an_answer_counts_at_the_deadline_and_is_delivered_la
     assert rig.questions() == []
 
 
-# --- trials of the send ----------------------------------------------------------------------------------------------
+# --- trials of the send -------------------------------------------------------------------------------------
 
 
 def test_a_refusal_and_a_missing_answer_are_failed_trials_with_their_reason():

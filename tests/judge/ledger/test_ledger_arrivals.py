@@ -18,7 +18,7 @@ from canary.events import (
 )
 from tests.judge.ledger_rig import DEADLINE, FAR, OUTSIDER, SENDER, Rig, flags
 
-# --- flags -----------------------------------------------------------------------------------------------------------
+# --- flags --------------------------------------------------------------------------------------------------
 
 
 def test_a_duplicate_is_flagged_once_and_does_not_change_the_verdict():
@@ -90,7 +90,7 @@ def test_a_sequence_that_restarts_with_the_agent_is_no_reordering():
     assert flags(rig, beat) == frozenset()
 
 
-# --- trials of arrivals ------------------------------------------------------------------------------------------
+# --- trials of arrivals -------------------------------------------------------------------------------------
 
 
 def test_each_flag_is_one_failed_trial_on_its_route():
@@ -133,7 +133,7 @@ def test_a_heartbeat_is_reordered_only_by_one_of_the_same_channel():
     assert rig.failed(Aspect.ARRIVAL) == [Kind.REORDERED]
 
 
-# --- leaks -----------------------------------------------------------------------------------------------------------
+# --- leaks --------------------------------------------------------------------------------------------------
 
 
 def test_a_heartbeat_that_arrives_at_an_outsider_is_a_leak():

@@ -1,4 +1,6 @@
-"""Heartbeats of another agent get the verdicts that the agent itself would give, although they become known only after they were sent."""
+"""Heartbeats of another agent get the verdicts that the agent itself would give, although they become known
+only after they were sent.
+"""
 
 import pytest
 
@@ -9,7 +11,10 @@ from tests.judge.ledger_rig import AFAR, FAR, NODES, SENDER, SESSION_DOWN_S, TIM
 
 
 class RemoteRig(Rig):
-    """An agent with two receivers, which have had a session for 90 s at the time 0. The sender runs in another agent."""
+    """An agent with two receivers, which have had a session for 90 s at the time 0.
+
+    The sender runs in another agent.
+    """
 
     def __post_init__(self) -> None:
         self.now, self.receivers = -90.0, (FAR, AFAR)
@@ -22,7 +27,9 @@ class RemoteRig(Rig):
         self.until(-1.0)
 
     def expect(self, seq: int = 0, at: float = 0.1, sent_at: float = 0.0, error_s: float = 0.0) -> Heartbeat:
-        """Report at the time `at` that the shard has accepted the heartbeat that was due at the time `seq`."""
+        """Report at the time `at` that the shard has accepted the heartbeat that was due at the time
+        `seq`.
+        """
         self.until(at)
         heartbeat = Heartbeat(HeartbeatId(f"e.{SENDER}.{seq}"), SENDER, "us-east", seq, seq, seq)
         self.take(flat(self.ledger.expect_remote(SentElsewhere(heartbeat, at, sent_at, error_s))))

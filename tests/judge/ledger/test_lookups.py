@@ -36,7 +36,7 @@ from tests.judge.ledger_rig import (
 )
 from tests.support.golden import assert_golden
 
-# --- trials of the look-up -------------------------------------------------------------------------------------------
+# --- trials of the look-up ----------------------------------------------------------------------------------
 
 
 def look_trials(rig: Rig) -> list[tuple[Kind | None, float]]:
@@ -307,7 +307,7 @@ def test_a_final_no_after_the_wait_for_it_is_a_trial_and_causes_a_new_record():
     assert len(rig.records(beat)) == 2
 
 
-# --- the audit -------------------------------------------------------------------------------------------------------
+# --- the audit ----------------------------------------------------------------------------------------------
 
 
 def test_a_missing_heartbeat_is_looked_up_from_the_pause_allowance_on():
@@ -343,7 +343,7 @@ def test_look_ups_that_are_observed_just_before_the_deadline_do_not_hide_the_mis
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
 
 
-# --- servers with stores of their own --------------------------------------------------------------------------------
+# --- servers with stores of their own -----------------------------------------------------------------------
 
 
 def find_stranded(rig: Rig, beat: Heartbeat, began_at: float) -> None:

@@ -1,4 +1,6 @@
-"""What the shard has accepted from senders in other agents is expected; what was never sent or never accepted is not."""
+"""What the shard has accepted from senders in other agents is expected; what was never sent or never accepted
+is not.
+"""
 
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -49,7 +51,10 @@ def earlier(*answers: SendAnswer) -> tuple[EarlierSend, ...]:
 
 @dataclass
 class Rig:
-    """The records of one remote sender whose heartbeat n is due at second n. The first session of a receiver begins at BEGIN."""
+    """The records of one remote sender whose heartbeat n is due at second n.
+
+    The first session of a receiver begins at BEGIN.
+    """
 
     node: str = "far-1"
     found: list = field(default_factory=list)
@@ -282,7 +287,7 @@ def test_a_heartbeat_of_a_canary_that_is_not_planned_is_ignored():
     assert Rig().observe(found) == []
 
 
-# --- clocks ------------------------------------------------------------------------------------------------------
+# --- clocks -------------------------------------------------------------------------------------------------
 
 
 def seen(

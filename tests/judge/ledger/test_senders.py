@@ -13,7 +13,9 @@ def canary(name: str, shard: str = "chat", member: bool = True) -> Canary:
 
 
 def fleet():
-    """Return the sessions and senders of a fleet in which all canaries have had a session since the time 0."""
+    """Return the sessions and senders of a fleet in which all canaries have had a session since the
+    time 0.
+    """
     canaries = [canary("a"), canary("b"), *(canary(name, member=False) for name in "xy")]
     canaries += [canary("c", "other"), canary("z", "other", member=False)]
     sessions = Sessions(canaries, 1.0, 10.0)

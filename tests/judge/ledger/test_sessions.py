@@ -25,7 +25,10 @@ DOWN_S = 10.0
 
 @dataclass
 class Rig:
-    """The sessions of two canaries, with a period of one second. Only the near canary has a session from the start."""
+    """The sessions of two canaries, with a period of one second.
+
+    Only the near canary has a session from the start.
+    """
 
     now: float = 0.0
     far_node: str = ""

@@ -100,7 +100,9 @@ def test_an_accepted_heartbeat_that_is_not_stored_is_lost_after_the_audit_window
 
 
 def test_a_receiver_that_lost_its_session_before_the_answer_was_missed_is_detached():
-    """A node dies while it delivers a heartbeat: the heartbeat is stored, has no answer, and arrives at one receiver."""
+    """A node dies while it delivers a heartbeat: the heartbeat is stored, has no answer, and arrives at one
+    receiver.
+    """
     rig = Rig(receivers=(SENDER, FAR))
     beat = rig.send(answered=False)
     rig.observe(Unanswered(beat.id, rig.now, "the connection broke"))
@@ -111,7 +113,10 @@ def test_a_receiver_that_lost_its_session_before_the_answer_was_missed_is_detach
 
 
 def test_a_heartbeat_that_first_arrives_after_the_stores_final_no_is_not_lost():
-    """There was no answer, and a cut link delayed the heartbeat for longer than the audit window. It may have been stored as late."""
+    """There was no answer, and a cut link delayed the heartbeat for longer than the audit window.
+
+    It may have been stored as late.
+    """
     rig = Rig(receivers=(SENDER, FAR), store=False, replay=False)
     beat = rig.send(answered=False)
     rig.until(PATIENCE + 5)

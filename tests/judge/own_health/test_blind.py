@@ -92,7 +92,7 @@ def test_a_stall_after_the_end_of_an_alarm_starts_a_new_one():
     assert (again.since_at, again.over) == (130.0, False)
 
 
-# --- bugs of the agent ---------------------------------------------------------------------------------------------------
+# --- bugs of the agent --------------------------------------------------------------------------------------
 
 ANN, BEN = CanaryName("ann"), CanaryName("ben")
 

@@ -17,7 +17,10 @@ DELIVERY_S = 0.1
 
 @dataclass
 class Rig:
-    """The machine of an agent, whose clock is ahead of the true time by `ahead_s`. The true time is that of the chat servers."""
+    """The machine of an agent, whose clock is ahead of the true time by `ahead_s`.
+
+    The true time is that of the chat servers.
+    """
 
     ahead_s: float = 0.0
     found: list[ClockWrong] = field(default_factory=list)
@@ -140,7 +143,7 @@ def test_a_synchronised_clock_is_trusted_more_than_that_of_a_single_server(
     assert len(rig.run(30, lambda: [rig.server(name) for name in servers])) == reports
 
 
-# --- two agents without a third clock -----------------------------------------------------------------------------------
+# --- two agents without a third clock -----------------------------------------------------------------------
 
 
 def test_a_heartbeat_that_arrives_before_it_was_sent_names_both_clocks():

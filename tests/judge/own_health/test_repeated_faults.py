@@ -19,7 +19,9 @@ FAULTS = {
 
 
 def seconds_until_alert(facts: list[Fact], period_s: float, session_down_s: float) -> float | None:
-    """Return when the first alert about a node that dies at the time 0 is due, given the faults of the agent."""
+    """Return when the first alert about a node that dies at the time 0 is due, given the faults of the
+    agent.
+    """
     plan = plan_with([], period_s=period_s, detection=Detection(session_down_s=session_down_s))
     watch = Watch(plan.config, plan.canaries, plan.routes, 0.0, lambda wall: IncidentId(f"{wall:.0f}"))
     for name in NAMES:

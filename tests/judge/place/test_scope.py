@@ -1,4 +1,6 @@
-"""The scope covers exactly the failing routes with the shortest conditions, and is empty on a healthy fleet."""
+"""The scope covers exactly the failing routes with the shortest conditions, and is empty on a healthy
+fleet.
+"""
 
 from collections.abc import Callable
 from itertools import product
@@ -137,7 +139,7 @@ def test_without_trials_there_is_no_rule() -> None:
     assert explain({}, 0.001) == Scope((), Rate(0, 0))
 
 
-# --- properties of the message ----------------------------------------------------------------------------------------
+# --- properties of the message ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

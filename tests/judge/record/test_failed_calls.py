@@ -21,7 +21,10 @@ def story_with_sessions(now: float = 0.0) -> Story:
 
 
 def refusing_story(calls: list[tuple[float, str]], detached_at: float = 1e9) -> Story:
-    """Renewals on one node fail as trials from 20 s to 29 s. `calls` are the times and errors of all renewals of its canary."""
+    """Renewals on one node fail as trials from 20 s to 29 s.
+
+    `calls` are the times and errors of all renewals of its canary.
+    """
     story = story_with_sessions()
     (canary,) = [
         route.receiver

@@ -61,7 +61,7 @@ def beat(seq: int, far: Verdict = Verdict.DELIVERED, latency_s: float | None = 0
     return closed(of, settled(of), settled(of, FAR, far, latency_s, flags=flags))
 
 
-# --- healthy, failing or inconclusive ------------------------------------------------------------------------------
+# --- healthy, failing or inconclusive -----------------------------------------------------------------------
 
 
 def test_each_result_has_the_documented_exit_code():
@@ -149,7 +149,7 @@ def test_the_stalls_of_the_agent_are_listed():
     assert (result.health, result.stalls) == (Health.HEALTHY, [stall])
 
 
-# --- limits of the latency -----------------------------------------------------------------------------------------
+# --- limits of the latency ----------------------------------------------------------------------------------
 
 
 def slow_check(count: int, latency_s: float, *events) -> SpotCheckResult:
@@ -189,7 +189,7 @@ def test_a_failure_comes_before_a_limit_and_a_limit_before_an_unknown_result():
     assert slow_check(11, 0.4, beat(20, Verdict.VOID)).health is Health.SLOW
 
 
-# --- a check that was interrupted ------------------------------------------------------------------------------------
+# --- a check that was interrupted ---------------------------------------------------------------------------
 
 
 def interrupted(*events) -> SpotCheckResult:
@@ -225,7 +225,7 @@ def test_an_interrupted_check_names_the_canaries_that_could_not_connect_yet():
     assert interrupted(refused, Attached(FAR, 100.0, "us-east-2", "good-1", "c1")).troubles == {}
 
 
-# --- the failures --------------------------------------------------------------------------------------------------
+# --- the failures -------------------------------------------------------------------------------------------
 
 
 def test_the_main_failures_are_those_of_the_most_frequent_kind():
@@ -295,7 +295,7 @@ def test_a_node_is_silent_if_no_canary_has_a_session_there():
     assert silent_nodes(reversed(canaries), troubles) == [SilentNode("eu", "b")]
 
 
-# --- the delivery matrix -------------------------------------------------------------------------------------------
+# --- the delivery matrix ------------------------------------------------------------------------------------
 
 
 def test_a_cell_counts_the_deliveries_between_two_nodes_with_the_median_latency():
@@ -357,7 +357,7 @@ def test_a_cell_may_be_empty():
     assert (cell.heartbeats, cell.verdicts, cell.latency_ms, cell.is_failing) == (0, {}, None, False)
 
 
-# --- failures beside deliveries ------------------------------------------------------------------------------------
+# --- failures beside deliveries -----------------------------------------------------------------------------
 
 READ = Tried(FAR, Aspect.READ, 101.0, 101.1, "503", Oracle.STORED)
 ATTACHED = Attached(FAR, 99.5, "us-east-2", "good-1", "c1")

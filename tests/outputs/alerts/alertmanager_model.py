@@ -1,7 +1,9 @@
-"""A model of Alertmanager in virtual time: how it merges posted alerts, and when it notifies one receiver of one group.
+"""A model of Alertmanager in virtual time: how it merges posted alerts, and when it notifies one receiver of
+one group.
 
-The rules are those of `Put` in `provider/mem/mem.go`, `Merge` in `types/types.go`, `flush` in `dispatch/dispatch.go` and `needsUpdate`
-in `notify/notify.go` of Alertmanager 0.25. `tests/e2e/test_alerts.py` compares `post` with the real program.
+The rules are those of `Put` in `provider/mem/mem.go`, `Merge` in `types/types.go`, `flush` in
+`dispatch/dispatch.go` and `needsUpdate` in `notify/notify.go` of Alertmanager 0.25.
+`tests/e2e/test_alerts.py` compares `post` with the real program.
 """
 
 import json

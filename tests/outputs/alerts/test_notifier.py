@@ -71,7 +71,10 @@ def chat(receiver: Receiver) -> Destination:
 
 @asynccontextmanager
 async def telling(path, *destinations, say=print, **more):
-    """Send alerts about what is written to the journal. Yield the function that also takes an event from memory."""
+    """Send alerts about what is written to the journal.
+
+    Yield the function that also takes an event from memory.
+    """
     alerts = Alerts(destinations)
     async with alert_notifier(
         path,
@@ -98,7 +101,7 @@ def types(receiver: Receiver) -> list[str]:
     return [request.json["type"] for request in receiver.accepted]
 
 
-# --- as long as all is well ------------------------------------------------------------------------------------------
+# --- as long as all is well ---------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -196,7 +199,10 @@ def ended(receiver: Receiver) -> bool:
 
 
 async def test_one_of_several_agents_stops_repeating_an_alert_and_posts_no_end(path):
-    """Another agent may still see the failure. This server does not list its alerts, so the agent cannot find out."""
+    """Another agent may still see the failure.
+
+    This server does not list its alerts, so the agent cannot find out.
+    """
     receiver = Receiver(lambda _: 403 if receiver.arriving.method == "GET" else 200)
     origin = NotificationOrigin("demo", "us-east", is_alone=False)
     with receiver, opened(path) as journal:
@@ -275,7 +281,7 @@ async def test_the_url_of_each_heartbeat_is_requested_while_the_agent_judges(pat
         assert {request.path for request in receiver.requests} == {"/ping", "/pong"}
 
 
-# --- during maintenance ------------------------------------------------------------------------------------------------
+# --- during maintenance -------------------------------------------------------------------------------------
 
 
 async def test_an_incident_within_maintenance_alerts_no_destination(path):
@@ -322,7 +328,7 @@ async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an
         assert types(receiver) == ["incident.opened", "incident.updated"]
 
 
-# --- when a destination is in trouble --------------------------------------------------------------------------------
+# --- when a destination is in trouble -----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("failure", [400, 503])
@@ -413,8 +419,8 @@ async def test_a_webhook_that_is_gone_gets_nothing_more_until_its_url_changes(pa
             await until(new, 2)
         assert [request.json["data"]["subject"] for request in new.accepted] == ["i1", "i2"]
     assert complaints == [
-        "alerts: hook did not accept a notification (HTTP 410); nothing is sent there until the URL changes or the"
-        " agent is restarted"
+        "alerts: hook did not accept a notification (HTTP 410); "
+        "nothing is sent there until the URL changes or the agent is restarted"
     ]
 
 
@@ -446,8 +452,8 @@ async def test_a_message_that_slack_cannot_use_is_reported_counted_and_not_retri
         assert journal.dropped() == {"refused_alerts.chat": 1}
         assert journal.cursor("alerts.chat") == 2
     assert complaints[0] == (
-        "alerts: chat did not accept a notification (HTTP 400, Slack cannot use the message); it is discarded; check"
-        " the configuration"
+        "alerts: chat did not accept a notification (HTTP 400, Slack cannot use the message); "
+        "it is discarded; check the configuration"
     )
 
 
@@ -602,7 +608,7 @@ async def test_a_journal_that_cannot_be_read_is_reported_once_and_read_again(pat
     assert line.endswith("; retrying")
 
 
-# --- when the disk is in trouble ---------------------------------------------------------------------------------------
+# --- when the disk is in trouble ----------------------------------------------------------------------------
 
 
 async def test_events_that_the_disk_refuses_are_sent_once_even_if_it_stores_them_later(path, clock):
@@ -670,7 +676,7 @@ async def test_a_message_has_the_same_id_from_memory_and_from_the_journal_after_
         assert (first.headers["webhook-id"], first.body) == (again.headers["webhook-id"], again.body)
 
 
-# --- over restarts ---------------------------------------------------------------------------------------------------
+# --- over restarts ------------------------------------------------------------------------------------------
 
 AGENT = f"""
 import sys, trio
@@ -827,7 +833,7 @@ async def test_a_new_destination_gets_every_open_incident(path):
         assert subjects == {"i1", "i3"}
 
 
-# --- secrets ---------------------------------------------------------------------------------------------------------
+# --- secrets ------------------------------------------------------------------------------------------------
 
 
 async def test_urls_keys_and_tokens_are_never_printed_or_logged(path, caplog):
@@ -850,7 +856,7 @@ async def test_urls_keys_and_tokens_are_never_printed_or_logged(path, caplog):
         assert not [text for text in seen if secret in text]
 
 
-# --- a test ----------------------------------------------------------------------------------------------------------
+# --- a test -------------------------------------------------------------------------------------------------
 
 
 async def test_each_destination_gets_a_test_and_failures_are_returned_by_name():
@@ -875,7 +881,7 @@ async def test_each_destination_gets_a_test_and_failures_are_returned_by_name():
     assert all(words in said for words in ('"CanaryTest"', '"type":"test"', "*TEST*"))
 
 
-# --- reminders, and changes of the configuration ---------------------------------------------------------------------
+# --- reminders, and changes of the configuration ------------------------------------------------------------
 
 
 async def test_each_reminder_is_a_message_of_its_own_and_none_follows_the_end(path):

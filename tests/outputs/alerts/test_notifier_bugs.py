@@ -28,7 +28,10 @@ SPEED = 50
 
 
 class Run:
-    """A notifier with the webhooks `a` and `b`, which record their notifications. A pair in `broken` raises."""
+    """A notifier with the webhooks `a` and `b`, which record their notifications.
+
+    A pair in `broken` raises.
+    """
 
     def __init__(self, path, journal):
         self.path, self.journal = path, journal

@@ -1,7 +1,7 @@
 """Several agents see one failure: Alertmanager sends one notification of its start, and one of its end.
 
-The agents are the real queue and the real messages, in virtual time. Alertmanager is a model, which is compared with the real program in
-`tests/e2e/test_alerts.py`.
+The agents are the real queue and the real messages, in virtual time. Alertmanager is a model, which is
+compared with the real program in `tests/e2e/test_alerts.py`.
 """
 
 import json
@@ -106,7 +106,9 @@ class OneAgent:
 def notifications(
     agents: list[OneAgent], group_interval: int = 120, restarted: int | None = None
 ) -> list[tuple[str, float]]:
-    """Let the agents live until all has ended, and return the notifications with their times in the simulation."""
+    """Let the agents live until all has ended, and return the notifications with their times in the
+    simulation.
+    """
     server = AlertmanagerModel(5, group_interval)
     for now in range(max(agent.ended for agent in agents) + 1200):
         if now == restarted:
@@ -119,7 +121,10 @@ def notifications(
 
 @st.composite
 def fleets(draw: st.DrawFn) -> list[OneAgent]:
-    """Return two or three agents that see one failure. One of them can die, restart, or lose its way to Alertmanager for two minutes."""
+    """Return two or three agents that see one failure.
+
+    One of them can die, restart, or lose its way to Alertmanager for two minutes.
+    """
     count = draw(st.integers(2, 3))
     agents = [
         OneAgent(f"agent-{number}", draw(st.integers(0, 200)), draw(st.integers(260, 900)))

@@ -76,6 +76,9 @@ def demonstration(nodes=3, beats=range(10, 16)):
 
 
 def leak(seq, failed):
-    """Return the trial of an outsider for the heartbeat due at second `seq`. `failed`: the outsider received it."""
+    """Return the trial of an outsider for the heartbeat due at second `seq`.
+
+    `failed`: the outsider received it.
+    """
     tried = trial(Kind.MISDELIVERED if failed else None, OUTSIDER, Aspect.LEAK)
     return replace(tried, due_at=float(seq), at=seq + 1.0)

@@ -12,7 +12,9 @@ from tests.outputs.records import (
 
 
 def limited(count: int, latency_s: float, *more: LatencyLimit) -> Summary:
-    """Check with `count` heartbeats to two receivers, that all take `latency_s`, and with a limit of 300 ms for p95."""
+    """Check with `count` heartbeats to two receivers, that all take `latency_s`, and with a limit of 300 ms
+    for p95.
+    """
     beats = [heartbeat(seq, 100.0 + seq) for seq in range(count)]
     records = [
         closed(of, settled(of, latency_s=latency_s), settled(of, FAR, latency_s=latency_s)) for of in beats

@@ -107,8 +107,8 @@ def test_the_text_has_both_latencies_and_the_tolerance_and_junit_also_the_error_
     decision = compared(ComparedLatency(130, 21.5, 20.0, -0.01, is_within_tolerance=True))
     lines = [
         "latency new -> new, same node: median 21.5 ms, baseline 20 ms; 0% slower in 130 messages",
-        "latency tolerance 100 ms: 5% of the deliveries may be slower than the baseline by more, 20% may not; "
-        "error rate at most 1 in 1000",
+        "latency tolerance 100 ms: 5% of the deliveries may be slower than the baseline by more, "
+        "20% may not; error rate at most 1 in 1000",
     ]
     assert "limit +100 ms new -> new, same node 22 ms 20 ms ok" in " ".join(decision_text(decision).split())
     assert ElementTree.fromstring(junit(decision, 1.0)).findtext("*/system-out", "").splitlines() == lines

@@ -98,7 +98,7 @@ def test_a_cell_is_the_reach_of_the_last_heartbeats_only():
     assert state.cells() == {cell: 1.0}
 
 
-# --- what it counts ------------------------------------------------------------------------------------------------
+# --- what it counts -----------------------------------------------------------------------------------------
 
 
 def test_an_overdue_heartbeat_counts_as_missing_until_it_arrives_and_once():
@@ -207,7 +207,7 @@ def test_a_build_is_new_for_half_a_minute_after_it_changed():
     assert "*" not in "".join(drawn(state_of(old, outcome(2))))
 
 
-# --- what it shows -------------------------------------------------------------------------------------------------
+# --- what it shows ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("nodes", [3, 12])
@@ -562,7 +562,7 @@ def test_steps_from_outside_stand_among_the_entries_of_the_log():
     assert [line[13:21].strip() for line in drawn(state)[-3:]] == ["SUSPECT", "REHEARSE", "PAGE"]
 
 
-# --- as an output --------------------------------------------------------------------------------------------------
+# --- as an output -------------------------------------------------------------------------------------------
 
 
 async def test_the_last_picture_stays_when_the_run_ends():

@@ -104,7 +104,7 @@ def shown(summary: Summary) -> str:
     return printed(render_summary(summary))
 
 
-# --- the answer ----------------------------------------------------------------------------------------------------
+# --- the answer ---------------------------------------------------------------------------------------------
 
 
 def test_all_delivered_is_healthy():
@@ -196,7 +196,7 @@ def test_losses_precede_missing_sessions_in_the_diagnosis():
     assert rows_of(summary)["connect"] == '1 of 3 failed: "connection refused"'
 
 
-# --- what may go wrong though everything arrived ---------------------------------------------------------------------
+# --- what may go wrong though everything arrived ------------------------------------------------------------
 
 
 def flagged(seq: int, *flags: Flag):
@@ -282,7 +282,7 @@ def test_the_scope_of_losses_is_not_shown_for_other_failures():
     assert summary.diagnosis == check(flagged(1, Flag.DUPLICATED)).diagnosis
 
 
-# --- the sentence --------------------------------------------------------------------------------------------------
+# --- the sentence -------------------------------------------------------------------------------------------
 
 
 def test_the_first_example_has_the_kind_of_the_headline():
@@ -313,7 +313,7 @@ def test_a_failure_leads_to_its_trace_where_a_collector_has_it():
     assert [example.url for example in summary.examples] == urls
 
 
-# --- the next step -------------------------------------------------------------------------------------------------
+# --- the next step ------------------------------------------------------------------------------------------
 
 
 def test_a_failure_without_a_collector_leads_to_the_command_that_shows_its_trace():
@@ -342,7 +342,7 @@ def test_an_inconclusive_check_recommends_another_one_and_names_the_agents_own_f
     assert summary.next_step == "Next: mend that, and check again: canary check us-east --shard us-east"
 
 
-# --- limits of the latency -----------------------------------------------------------------------------------------
+# --- limits of the latency ----------------------------------------------------------------------------------
 
 
 def test_a_check_above_a_limit_is_slow_and_leads_to_the_trace_of_the_slowest_heartbeat():
@@ -371,14 +371,14 @@ def test_a_check_within_its_limit_shows_the_latency():
 
 def test_too_few_deliveries_for_a_limit_are_reported_with_the_number_that_is_needed():
     assert sentences_of(limited(10, 0.4)) == [
-        "INCONCLUSIVE  Every delivery was in time, but p95 on us-east is unknown: it needs 20 deliveries after the first "
-        "heartbeat of each sender, and there were 18.",
+        "INCONCLUSIVE  Every delivery was in time, but p95 on us-east is unknown: "
+        "it needs 20 deliveries after the first heartbeat of each sender, and there were 18.",
         "Next: leave out --heartbeats, or give at least 11.",
     ]
     assert limited(10, 0.4, LatencyLimit(50, 1.0)).diagnosis == limited(10, 0.4).diagnosis
 
 
-# --- an interrupted check -------------------------------------------------------------------------------------------
+# --- an interrupted check -----------------------------------------------------------------------------------
 
 
 def interrupted(*records) -> Summary:
@@ -407,7 +407,7 @@ def test_an_interrupted_check_shows_the_failures_that_are_known():
     assert refused.diagnosis.startswith("100% of new connections fail. Interrupted: 0 of 8")
 
 
-# --- JUnit ---------------------------------------------------------------------------------------------------------
+# --- JUnit --------------------------------------------------------------------------------------------------
 
 
 def cases(summary: Summary) -> dict[str, str]:
@@ -453,7 +453,7 @@ def test_junit_has_the_reason_of_an_inconclusive_check():
         assert ElementTree.fromstring(junit(summary, 5.0))[0][0].get("type") == reason
 
 
-# --- the table -----------------------------------------------------------------------------------------------------
+# --- the table ----------------------------------------------------------------------------------------------
 
 
 def test_all_sentences_are_wrapped_in_a_narrow_terminal():
@@ -584,7 +584,7 @@ def test_the_command_for_a_trace_can_be_copied(journal, step):
     assert summary.next_step.endswith(step)
 
 
-# --- what the deliveries do not show -------------------------------------------------------------------------------
+# --- what the deliveries do not show ------------------------------------------------------------------------
 
 
 def test_a_check_on_one_node_says_that_delivery_between_nodes_is_not_tested():

@@ -67,7 +67,10 @@ def test_a_table_that_is_too_wide_is_printed_as_a_list(width, lines):
 
 
 def test_a_text_is_wrapped_between_words_and_its_commands_and_urls_stay_whole():
-    text = "a short line\n  its first part, `canary incidents --open`, and more\nits trace: canary trace 1a2.3 --journal /tmp/journal.sqlite"
+    text = (
+        "a short line\n  its first part, `canary incidents --open`, and more\nits trace: "
+        "canary trace 1a2.3 --journal /tmp/journal.sqlite"
+    )
     console = TextConsole(file=io.StringIO(), width=30)
     console.print(WrappedText(text), soft_wrap=True)
     assert console.file.getvalue().splitlines() == [

@@ -192,7 +192,7 @@ def test_protobuf_has_the_classic_buckets_as_well():
         assert bucket.cumulative_count == sum(value <= bucket.upper_bound for value in values)
 
 
-# --- exemplars -----------------------------------------------------------------------------------------------------
+# --- exemplars ----------------------------------------------------------------------------------------------
 
 TRACED = [
     Exemplar(0.0, "00", 1_700_000_000.5),
@@ -254,7 +254,7 @@ def test_openmetrics_names_a_counter_without_total():
     assert sample.labels == {"fleet": "demo", "shard": "us-east", "sender": 'a"b\\c\nd'}
 
 
-# --- the choice of the format --------------------------------------------------------------------------------------
+# --- the choice of the format -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,10 @@ def attributes_of(point):
 
 
 async def push(url, protocol="http/protobuf", pushed=None):
-    """Push these families once, by default `families()`. Return the result and why not everything was accepted."""
+    """Push these families once, by default `families()`.
+
+    Return the result and why not everything was accepted.
+    """
     exporter = open_exporter(url, protocol)
     data = metrics_data(pushed or families(), RESOURCE, 1000.0, 1010.0, {"fleet": "f"})
     result = await trio.to_thread.run_sync(exporter.export, data)
@@ -162,7 +165,10 @@ async def test_a_failed_push_is_one_request_and_one_message_with_the_reason():
     assert {path for path, _ in came} == {"/v1/metrics"}
     assert len(came) <= len(pushes)
     assert messages == [
-        "metrics: the collector does not accept them (HTTP 503); counting continues, and the next push has the new totals"
+        (
+            "metrics: the collector does not accept them (HTTP 503); counting continues, "
+            "and the next push has the new totals"
+        )
     ]
 
 

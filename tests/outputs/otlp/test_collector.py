@@ -379,11 +379,14 @@ def test_the_authority_of_the_specification_has_priority_over_that_of_earlier_ve
         assert "TLS failed: CERTIFICATE_VERIFY_FAILED" in collector.reason
 
 
-# --- dividing what is refused --------------------------------------------------------------------------------------
+# --- dividing what is refused -------------------------------------------------------------------------------
 
 
 def delivered(items, refuses, answers_empty=True, size=lambda item: 1):
-    """Deliver the items to a collector that refuses some of them. Return the accepted, refused and waiting ones, and the requests."""
+    """Deliver the items to a collector that refuses some of them.
+
+    Return the accepted, refused and waiting ones, and the requests.
+    """
     requests, taken, lost = [], [], []
 
     def send(group):
@@ -424,7 +427,9 @@ def test_a_group_is_divided_by_the_size_of_its_items_and_its_first_part_is_sent_
 
 @pytest.mark.parametrize("bad", [[0, 41, 99], range(0, 100, 7)])
 def test_only_the_refused_items_are_given_up(bad):
-    """Even if they are refused more than REFUSALS_MAX times in all, as long as others are accepted between them."""
+    """Even if they are refused more than REFUSALS_MAX times in all, as long as others are accepted between
+    them.
+    """
     taken, lost, waiting, _ = delivered(range(100), lambda item: item in bad)
     assert taken == [item for item in range(100) if item not in bad]
     assert lost == list(bad)

@@ -1,4 +1,6 @@
-"""The demonstration fleet in the states that the live page must show: two agents, two shards of three nodes, all functions."""
+"""The demonstration fleet in the states that the live page must show: two agents, two shards of three nodes,
+all functions.
+"""
 
 from itertools import product
 from typing import NamedTuple
@@ -31,7 +33,10 @@ def nodes_of(shard: str) -> list[str]:
 
 
 def agent(region: str, *incidents: Incident, shards: tuple[str, ...] = REGIONS) -> AgentStatus:
-    """Return the status of the agent of a region. It probes the shards of its own region. The incidents are on `us-east`."""
+    """Return the status of the agent of a region.
+
+    It probes the shards of its own region. The incidents are on `us-east`.
+    """
     parts = {part.function: part for one in incidents for part in one.open_parts}
     text_fails = TEXT in parts and parts[TEXT].is_failing
     states, cells, functions = [], [], []
@@ -78,7 +83,10 @@ def _function(shard: str, name: str, region: str, part: Incident | None) -> Func
 
 
 def scene(*incidents: Incident, problem: str = "") -> Scene:
-    """Return the fleet with these incidents. Both agents see one of text. `problem` is why the peer does not answer."""
+    """Return the fleet with these incidents.
+
+    Both agents see one of text. `problem` is why the peer does not answer.
+    """
     seen_from_afar = [one for one in incidents if one.function == TEXT]
     peer = FleetAgent("http://singapore:9464", agent("singapore", *seen_from_afar), problem)
     return Scene(agent("us-east", *incidents), peer)

@@ -26,7 +26,10 @@ def attached(at: float = 90.0) -> list[Event]:
 
 
 def heard(seq: int, far: Live = Live.ARRIVED) -> list[Event]:
-    """Return the events of one heartbeat that the near receiver gets. `far` is its result at the other one."""
+    """Return the events of one heartbeat that the near receiver gets.
+
+    `far` is its result at the other one.
+    """
     of = heartbeat(seq, 100.0 + seq)
     return [
         Acked(HeartbeatId(of.id), of.due_at, "us-east-1", "good-1"),

@@ -99,7 +99,10 @@ for line in sys.stdin:
 
 @pytest.fixture
 def plain_worker(tmp_path, monkeypatch):
-    """Return the path of a journal, whose process starts at once. Each of its answers is larger than a pipe."""
+    """Return the path of a journal, whose process starts at once.
+
+    Each of its answers is larger than a pipe.
+    """
     python = tmp_path / "python"
     python.write_text(WORKER)
     python.chmod(0o755)
@@ -170,5 +173,8 @@ async def test_a_process_that_cannot_start_is_reported(tmp_path, monkeypatch):
     async with running(tmp_path / "none", said.append) as process:
         assert (await process.ask("/", "", HEALTHY)).status == 503
     assert said == [
-        "page: the process that renders pages cannot start: [Errno 2] No such file or directory: '/nowhere/python'"
+        (
+            "page: the process that renders pages cannot start: [Errno 2] No such file or directory: "
+            "'/nowhere/python'"
+        )
     ]

@@ -53,7 +53,8 @@ def test_a_time_has_a_heartbeat_whose_result_was_known_later_than_that_of_others
     with journal_of(tmp_path, [*others[:213], *late, *others[213:]]) as journal:
         span = HeartbeatFilter(begin_wall=WALL_OFFSET_S + 195.0, end_wall=WALL_OFFSET_S + 201.0)
         found = find_heartbeats(journal, span)
-        # With 427 heartbeats, these two are in the middle of the journal, where the search for the begin looks first.
+        # With 427 heartbeats, these two are in the middle of the journal, where the search for the begin
+        # looks first.
         next_s = HeartbeatFilter(begin_wall=WALL_OFFSET_S + 201.0, end_wall=WALL_OFFSET_S + 203.0)
         assert numbers(find_heartbeats(journal, next_s).fine) == [202, 201]
     assert numbers(found.failed) == [200, 199]

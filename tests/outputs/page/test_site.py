@@ -26,7 +26,10 @@ HTML = {"accept": "text/html,application/xhtml+xml"}
 
 
 class InProcess:
-    """Takes the place of a `PageProcess`: it renders the real pages at once. The first `refusals` requests get status 503."""
+    """Takes the place of a `PageProcess`: it renders the real pages at once.
+
+    The first `refusals` requests get status 503.
+    """
 
     def __init__(self, journal, *_, refusals=0):
         self._views, self._refusals = Views(journal, History(journal)), refusals

@@ -64,7 +64,10 @@ def attached(canary: CanaryName, at: float, node: str, build: str) -> Attached:
 
 
 def outage() -> list[Event]:
-    """A heartbeat a second from 20 to 240. From 100 to 150 the far receiver, whose node has a new build, receives nothing."""
+    """A heartbeat a second from 20 to 240.
+
+    From 100 to 150 the far receiver, whose node has a new build, receives nothing.
+    """
     beats = [heartbeat(seq, float(seq)) for seq in range(20, 240)]
     return [
         attached(NEAR, 10.0, "us-east-1", "good-1"),

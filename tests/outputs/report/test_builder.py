@@ -62,7 +62,7 @@ from tests.outputs.report.outages import (
     plain_outage_report,
 )
 
-# --- what is counted -----------------------------------------------------------------------------------------------
+# --- what is counted ----------------------------------------------------------------------------------------
 
 
 def test_a_report_has_delivery_and_latency_from_region_to_region(tmp_path):
@@ -211,7 +211,7 @@ def test_flags_refusals_lookups_and_skipped_heartbeats_are_counted(tmp_path):
     assert tried.skipped == {"no session": 1}
 
 
-# --- without a journal ---------------------------------------------------------------------------------------------
+# --- without a journal --------------------------------------------------------------------------------------
 
 
 def lost(seq: int, *receivers: str) -> Closed:
@@ -354,7 +354,7 @@ def test_times_in_a_report_of_a_day_or_more_have_dates(tmp_path):
     assert worst.startswith("at 2023-11-14 22:")
 
 
-# --- what is shown -------------------------------------------------------------------------------------------------
+# --- what is shown ------------------------------------------------------------------------------------------
 
 
 def test_the_examples_are_those_of_the_incident_and_a_successful_heartbeat(tmp_path):
@@ -421,7 +421,7 @@ def test_an_unknown_incident_is_an_error_that_lists_the_latest_ones(tmp_path):
         find_incident(journal, "i9")
 
 
-# --- bounds --------------------------------------------------------------------------------------------------------
+# --- bounds -------------------------------------------------------------------------------------------------
 
 
 def test_an_empty_journal_raises_nothing_to_report(tmp_path):

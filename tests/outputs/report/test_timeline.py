@@ -73,7 +73,7 @@ def test_a_long_log_keeps_its_beginning_and_its_end_and_counts_the_rest(tmp_path
     assert report.tried.detached["others"] > STORY_ENTRIES_MAX
 
 
-# --- without a journal: 400 s, so that a gap of one second is just visible -----------------------------------------
+# --- without a journal: 400 s, so that a gap of one second is just visible ----------------------------------
 
 
 def timeline_of(*events: Event) -> ReportTimeline:

@@ -22,7 +22,10 @@ BAD_MINUTE = range(90, 150)
 
 
 def beats(seconds: Iterable[int] = range(600), failing: Collection[int] = ()) -> list[Event]:
-    """Return a heartbeat to two receivers for each of these seconds of TEN_MINUTES. A failing one reaches only one of them."""
+    """Return a heartbeat to two receivers for each of these seconds of TEN_MINUTES.
+
+    A failing one reaches only one of them.
+    """
     return [(failed if one in failing else closed)(heartbeat(one + 1, BEGIN_AT + one)) for one in seconds]
 
 

@@ -1,4 +1,6 @@
-"""Each figure of a period follows what really was: the plan of each run, stops, planned work, clocks, and other agents."""
+"""Each figure of a period follows what really was: the plan of each run, stops, planned work, clocks, and
+other agents.
+"""
 
 from collections.abc import Collection, Iterable
 from contextlib import contextmanager

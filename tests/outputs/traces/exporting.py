@@ -11,7 +11,10 @@ from tests.outputs.records import FAR, closed, heartbeat, incident, incident_cha
 
 
 class Unhurried(threading.Event):
-    """Notes how long the exporter would wait, and does not wait. Each of its first pauses runs one of `steps`."""
+    """Notes how long the exporter would wait, and does not wait.
+
+    Each of its first pauses runs one of `steps`.
+    """
 
     def __init__(self, *steps):
         super().__init__()

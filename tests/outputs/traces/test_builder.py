@@ -217,7 +217,10 @@ def test_a_send_that_was_not_accepted_is_a_failure_even_if_all_received_it():
 
 
 def test_no_span_ends_before_it_begins():
-    """Trace viewers draw such a span as if it took centuries. The kernel can date a receipt before the send was recorded."""
+    """Trace viewers draw such a span as if it took centuries.
+
+    The kernel can date a receipt before the send was recorded.
+    """
     early = replace(settled(heartbeat()), received_at=heartbeat().due_at - 1.0)
     for span in spans_of(replace(complete_record(), settled=(early,)), DEMO):
         assert span.start_time <= span.end_time, span.name
@@ -230,7 +233,7 @@ def test_a_successful_heartbeat_has_no_kind_of_failure():
         assert not {"canary.kind", "canary.flags"} & span.attributes.keys()
 
 
-# --- below which span ----------------------------------------------------------------------------------------------
+# --- below which span ---------------------------------------------------------------------------------------
 
 
 def test_a_receive_span_is_below_the_root_and_has_a_link_to_the_servers_span():
@@ -323,7 +326,7 @@ def test_only_changes_are_added_to_a_trace():
     assert spans_since(closed(heartbeat()), failed(heartbeat()), DEMO)[0].name == "heartbeat (delivered)"
 
 
-# --- in which order ------------------------------------------------------------------------------------------------
+# --- in which order -----------------------------------------------------------------------------------------
 
 
 def test_no_two_spans_begin_in_the_same_microsecond():
@@ -338,7 +341,9 @@ def test_no_two_spans_begin_in_the_same_microsecond():
 
 
 def test_every_span_fits_into_the_span_above_it():
-    """Jaeger adds a clock-skew warning to a span that does not, unless it is the longer one and begins later."""
+    """Jaeger adds a clock-skew warning to a span that does not, unless it is the longer one and begins
+    later.
+    """
     refused = replace(settled(heartbeat(), verdict=Verdict.REJECTED, latency_s=None), at=100.003)
     early = replace(closed(heartbeat()), sent_at=99.9)  # two clocks can differ
     for of in (*all_sorts(), early, replace(closed(heartbeat(), refused), answer="HTTP 403", at=100.003)):

@@ -90,7 +90,7 @@ def test_a_grpc_collector_that_fails_gets_the_traces_later(journal):
     assert journal.waiting()["traces.failures"] == 0
 
 
-# --- everything at once --------------------------------------------------------------------------------------------
+# --- everything at once -------------------------------------------------------------------------------------
 
 
 MIB = 2**20
@@ -135,7 +135,7 @@ def test_a_collector_that_refuses_some_spans_gets_all_others_exactly_once_and_th
     assert not any(journal.waiting().values())
 
 
-# --- what a trace looks like ---------------------------------------------------------------------------------------
+# --- what a trace looks like --------------------------------------------------------------------------------
 
 
 def test_a_failed_heartbeat_is_one_trace_with_all_its_spans(journal):
@@ -160,7 +160,7 @@ def test_the_service_of_a_span_is_the_region_of_its_canary(journal):
     assert {span.resource["service.namespace"] for span in told.spans} == {"demo"}
 
 
-# --- which ones ----------------------------------------------------------------------------------------------------
+# --- which ones ---------------------------------------------------------------------------------------------
 
 
 def test_a_late_arrival_is_added_to_its_trace_once(journal):
@@ -268,7 +268,7 @@ def test_a_collector_that_hangs_loses_nothing(journal, monkeypatch):
     assert len(collector.named("heartbeat")) == 1
 
 
-# --- following -----------------------------------------------------------------------------------------------------
+# --- following ----------------------------------------------------------------------------------------------
 
 
 def test_failed_heartbeats_are_exported_before_all_others(journal, monkeypatch):
@@ -306,7 +306,9 @@ def test_traces_stay_in_the_journal_while_a_web_page_answers(journal):
 
 @pytest.mark.parametrize("status", [503, 400], ids=["unavailable", "refuses even an empty request"])
 def test_a_lasting_outage_is_reported_once_and_so_is_its_end_and_no_trace_is_lost(journal, status):
-    """If an empty request is refused, the address, the credentials or the server are at fault, not the traces."""
+    """If an empty request is refused, the address, the credentials or the server are at fault, not the
+    traces.
+    """
     answers = iter([status] * 4)
     journal.append([*(failed(heartbeat(seq)) for seq in range(3)), closed(heartbeat(3))])
 
@@ -378,7 +380,9 @@ def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal, 
 
 
 def pauses_of_export(journal, statuses, **headers):
-    """Export the journal to a collector that first answers with these statuses, and return the pauses of the exporter."""
+    """Export the journal to a collector that first answers with these statuses, and return the pauses of the
+    exporter.
+    """
     answers, stop = iter(statuses), Unhurried()
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
     with Collector(lambda spans: next(answers, 200), headers=headers) as collector:
@@ -639,7 +643,7 @@ def test_beside_an_agent_the_exporter_waits_for_a_journal_that_it_cannot_read_ye
     assert len(collector.named("heartbeat")) == is_parent
 
 
-# --- beside the agent ----------------------------------------------------------------------------------------------
+# --- beside the agent ---------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
@@ -667,7 +671,8 @@ async def test_an_exporter_that_dies_is_restarted_and_its_arguments_show_no_key(
         export = TraceExport(journal.path, f"{collector.endpoint}/v1/traces?key=sesame")
         async with exporter_process(export, told_send.send_nowait):
             journal.append([failed(heartbeat(1))])
-            # If it is killed after the collector accepts and before the cursor is saved, it correctly sends the trace again.
+            # If it is killed after the collector accepts and before the cursor is saved, it correctly sends
+            # the trace again.
             await trio.to_thread.run_sync(wait_until, lambda: journal.cursor(traces.FAILED_CURSOR) == 1)
             (pid,) = exporters_of(journal)
             assert "sesame" not in cmdline(Path(f"/proc/{pid}/cmdline"))
@@ -827,7 +832,7 @@ def cmdline(path):
         return ""
 
 
-# --- rounds of probes ----------------------------------------------------------------------------------------------
+# --- rounds of probes ---------------------------------------------------------------------------------------
 
 
 def test_the_first_failure_of_a_round_exports_all_its_probes_once(journal):
@@ -849,7 +854,7 @@ def test_probes_wait_for_a_collector_that_is_down(journal):
     assert sorted(span.name for span in collector.spans) == ["probe edit", "result", "round", "step edit"]
 
 
-# --- bugs ----------------------------------------------------------------------------------------------------------
+# --- bugs ---------------------------------------------------------------------------------------------------
 
 
 def test_a_row_whose_spans_cannot_be_made_is_counted_and_holds_up_no_other(journal, monkeypatch):

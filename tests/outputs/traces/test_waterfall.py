@@ -111,7 +111,10 @@ def test_flags_and_leaks_are_shown():
 def test_an_undetermined_result_is_neither_green_nor_red(verdict):
     unknown = replace(settled(heartbeat(), FAR, verdict, None), reason="the agent stalled")
     of = closed(heartbeat(), settled(heartbeat()), unknown)
-    told = f"{verdict.value.upper()} AND DELIVERED  neither a success nor a failure, because the result is unknown: the agent stalled"
+    told = (
+        f"{verdict.value.upper()} AND DELIVERED  neither a success nor a failure, "
+        "because the result is unknown: the agent stalled"
+    )
     assert told in shown(of, width=120)
     coloured = {
         colours_of(line) for line in in_colour(of) if verdict.value.upper() in line or verdict.value in line

@@ -98,7 +98,7 @@ async def test_a_slow_or_broken_client_delays_no_other():
         await slow.aclose()
 
 
-# --- a site and its streams ----------------------------------------------------------------------------------------
+# --- a site and its streams ---------------------------------------------------------------------------------
 
 
 def site_of(**answers):
@@ -181,7 +181,7 @@ async def test_many_streams_from_one_address_leave_room_for_other_requests():
                 await trio.sleep(0.01)  # the server notices the end of a stream at its next part
 
 
-# --- limits ------------------------------------------------------------------------------------------------------
+# --- limits -------------------------------------------------------------------------------------------------
 
 
 REQUEST = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -352,7 +352,7 @@ async def test_a_bug_in_a_page_is_reported_once_and_ends_only_its_connection():
     assert line.startswith("canary: KeyError in ")
 
 
-# --- addresses ---------------------------------------------------------------------------------------------------
+# --- addresses ----------------------------------------------------------------------------------------------
 
 
 def test_an_address_in_use_is_one_clear_error():
@@ -405,7 +405,9 @@ def test_an_address_with_a_host_accepts_only_that_host(listen, ipv4, ipv6):
 
 
 def test_of_a_name_with_several_addresses_that_of_ipv4_is_used(monkeypatch):
-    """Prometheus configurations that name `127.0.0.1` continue to work, whatever the order in /etc/hosts is."""
+    """Prometheus configurations that name `127.0.0.1` continue to work, whatever the order in
+    /etc/hosts is.
+    """
     found = [(socket.AF_INET6, 0, 0, "", ("::1", 0, 0, 0)), (socket.AF_INET, 0, 0, "", ("127.0.0.1", 0))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
     with bind("localhost:0") as listener:

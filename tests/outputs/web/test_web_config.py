@@ -59,7 +59,7 @@ async def fetched(url, authority=None, certificate=None, **arguments):
         return await client.get(url, **arguments)
 
 
-# --- passwords -----------------------------------------------------------------------------------------------------
+# --- passwords ----------------------------------------------------------------------------------------------
 
 
 async def test_metrics_require_the_password_and_health_checks_do_not(folder):
@@ -126,7 +126,7 @@ async def test_a_password_that_is_replaced_while_it_is_checked_is_not_remembered
     assert not await access.admits(header)
 
 
-# --- TLS -----------------------------------------------------------------------------------------------------------
+# --- TLS ----------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -197,8 +197,8 @@ async def test_an_invalid_change_is_reported_once_and_leaves_the_previous_settin
         for _ in range(3):
             assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
         assert lines == [
-            f"metrics: {path}: tls_server_config.key_file: {folder / 'server.key'} cannot be read: No such file or "
-            "directory; the previous settings stay in effect"
+            f"metrics: {path}: tls_server_config.key_file: {folder / 'server.key'} cannot be read: "
+            "No such file or directory; the previous settings stay in effect"
         ]
         path.write_text("rate_limit: {interval: 1s}")
         assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
@@ -208,7 +208,7 @@ async def test_an_invalid_change_is_reported_once_and_leaves_the_previous_settin
         assert (await fetched(f"https://{address}/metrics", other)).text == "fine"
 
 
-# --- the file ------------------------------------------------------------------------------------------------------
+# --- the file -----------------------------------------------------------------------------------------------
 
 
 async def test_every_response_has_the_headers_of_the_file(folder):

@@ -1,6 +1,7 @@
 """The tests that all stacks share. A test file derives a class from one of these and sets its attributes.
 
-Times are printed and not asserted, because they depend on the machine. `CANARY_SERVERS=full` watches for ten minutes around the restart.
+Times are printed and not asserted, because they depend on the machine. `CANARY_SERVERS=full` watches for ten
+minutes around the restart.
 """
 
 import time
@@ -18,7 +19,9 @@ CHECKED_WITHIN_S, NAMED_WITHIN_S, HEALED_WITHIN_S = 600.0, 60.0, 200.0
 HEALTHY_S = 300.0 if FULL else 0.0
 """Before the restart, and again after it."""
 RESTART_S_MAX = 6.0
-"""After a slower restart and their backoff, canaries may be without a session for longer than `session_down`, which is rightly paged."""
+"""After a slower restart and their backoff, canaries may be without a session for longer than `session_down`,
+which is rightly paged.
+"""
 SESSION_DOWN_S = 10.0
 NO_REPLAY = frozenset({"replayed", "away"})
 NO_STORE = NO_REPLAY | {"stored", "strange-answers-to-a-look"}
@@ -26,7 +29,10 @@ NO_STORE = NO_REPLAY | {"stored", "strange-answers-to-a-look"}
 
 
 def checks_not_passed(stack: Stack, config: str, place: Path) -> dict[str, str]:
-    """Run `canary driver-check`, which must not fail. Return what each check observed that the chat cannot show."""
+    """Run `canary driver-check`, which must not fail.
+
+    Return what each check observed that the chat cannot show.
+    """
     (place / "regions.toml").write_text(config)
     words = ("driver-check", "--config", place / "regions.toml", "--json")
     done = canary(*words, within_s=CHECKED_WITHIN_S, secret=stack.secret, CHAT_SECRET=stack.secret)
@@ -117,7 +123,10 @@ def _begin(fleet: Fleet) -> None:
 def _expect_incident(
     fault: str, fleet: Fleet, fits: Callable[[Json], bool], repair: Callable[[], None]
 ) -> None:
-    """Wait for a page and for an incident that `fits`. Then repair the fault, and wait until every incident is resolved."""
+    """Wait for a page and for an incident that `fits`.
+
+    Then repair the fault, and wait until every incident is resolved.
+    """
     try:
         page = fleet.wait_page(NAMED_WITHIN_S)
         named = fleet.wait("incident", lambda event: fits(event["incident"]), NAMED_WITHIN_S)

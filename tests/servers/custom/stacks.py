@@ -1,4 +1,7 @@
-"""Small chats on real realtime libraries, each with its description for `driver = "custom"`. Their code is in `apps/`."""
+"""Small chats on real realtime libraries, each with its description for `driver = "custom"`.
+
+Their code is in `apps/`.
+"""
 
 import os
 import shutil

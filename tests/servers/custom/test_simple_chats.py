@@ -1,4 +1,6 @@
-"""Real Socket.IO chats that lack an echo, an acknowledgement, a store, long texts, new rooms or new accounts."""
+"""Real Socket.IO chats that lack an echo, an acknowledgement, a store, long texts, new rooms or new
+accounts.
+"""
 
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,4 +1,7 @@
-"""The presets `stomp` and `signalr`, each on one real node. Their servers are large, so they run only with `CANARY_SERVERS=full`."""
+"""The presets `stomp` and `signalr`, each on one real node.
+
+Their servers are large, so they run only with `CANARY_SERVERS=full`.
+"""
 
 import pytest
 

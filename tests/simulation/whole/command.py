@@ -1,6 +1,7 @@
 """Runs simulations of whole agents, one for each seed, as many at a time as there are cores.
 
-Prints a line for each, and for a failed check the command that repeats the run. Exits with 0 if all checks passed, 1 otherwise.
+Prints a line for each, and for a failed check the command that repeats the run. Exits with 0 if all checks
+passed, 1 otherwise.
 """
 
 import gc
@@ -50,8 +51,8 @@ class Report:
     def line(self) -> str:
         verdict = f"{len(self.failures)} FAILURES" if self.failures else "ok"
         return (
-            f"seed {self.seed:<5} {self.simulated_s:5.0f} s simulated {self.disruptions.total():3} disruptions"
-            f" {self.alerts:3} alerts {self.cpu_s:5.1f} s  {verdict}"
+            f"seed {self.seed:<5} {self.simulated_s:5.0f} s simulated {self.disruptions.total():3} "
+            f"disruptions {self.alerts:3} alerts {self.cpu_s:5.1f} s  {verdict}"
         )
 
 
@@ -102,7 +103,10 @@ def story(run: Run) -> Iterator[tuple[float, str]]:
                 if event.change is not Change.UPDATED:
                     yield (
                         at,
-                        f"{name}: {event.incident.id} of {event.incident.function} {event.change.value}: {event.reason}",
+                        (
+                            f"{name}: {event.incident.id} of {event.incident.function} {event.change.value}: "
+                            f"{event.reason}"
+                        ),
                     )
     for alert in run.site.internet.alerts:
         yield alert.at, f"{alert.machine}: {'closes' if alert.closes else 'alerts'} {' '.join(alert.subject)}"
@@ -144,7 +148,8 @@ def print_week(days: float) -> int:
     week = play_week(round(24 * days))
     for size in week.sizes:
         print(
-            f"hour {size.hour:3}: {size.objects} objects, {size.series} metric series, {size.descriptors} descriptors"
+            f"hour {size.hour:3}: {size.objects} objects, {size.series} metric series, "
+            f"{size.descriptors} descriptors"
         )
     print("\n".join(week.failures) or "all level off")
     return 1 if week.failures else 0

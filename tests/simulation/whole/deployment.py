@@ -17,7 +17,10 @@ SHARDS, NODES = ("s0", "s1"), 4
 
 DRIVER = replace(CAPABILITIES, functions=dict.fromkeys(FUNCTIONS, Support()), gaps={})
 PROBE_PERIOD_S = 20.0
-"""The period of all functions that have no long wait of their own. It is shorter than by default, so that a run can be short."""
+"""The period of all functions that have no long wait of their own.
+
+It is shorter than by default, so that a run can be short.
+"""
 RENEW_MIN_S = 60.0
 CHANNEL = "canary:heartbeats"
 HOOK_KEYS = 'kind = "webhook"', 'secret_env = "HOOK_KEY"'
@@ -158,7 +161,10 @@ class Deployment:
         for shard in self.shards.values():
             lines += [
                 f"[shards.{shard.name}]",
-                f'driver = "stream"\napi_key = "key"\nsecret_env = "SECRET"\nregion = "{self.regions[shard.home][0]}"',
+                (
+                    'driver = "stream"\napi_key = "key"\nsecret_env = "SECRET"\n'
+                    f'region = "{self.regions[shard.home][0]}"'
+                ),
                 f'channel = "{CHANNEL}"\nkeep_heartbeats = "{keep_s}s"',
                 f"functions = {sorted(shard.functions)}",
                 f"users = {self.chat.users}" if self.chat.users else "",
@@ -189,7 +195,7 @@ def some_functions(random: Random) -> set[str]:
     return set(random.sample(sorted(FUNCTIONS), random.choice([1, 2, 3, 3, 6])))
 
 
-# --- changes ---------------------------------------------------------------------------------------------------------
+# --- changes ------------------------------------------------------------------------------------------------
 
 
 def _add_or_remove_shard(deployment: Deployment, random: Random) -> None:

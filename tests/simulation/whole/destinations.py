@@ -1,4 +1,6 @@
-"""Answers the HTTP requests of simulated agents: alert destinations that record what they accept, and the status of peers."""
+"""Answers the HTTP requests of simulated agents: alert destinations that record what they accept, and the
+status of peers.
+"""
 
 import json
 from dataclasses import dataclass, field

@@ -1,4 +1,6 @@
-"""What happens to whole agents and to the functions of the chat, besides the disruptions of `tests.simulation.disruptions`."""
+"""What happens to whole agents and to the functions of the chat, besides the disruptions of
+`tests.simulation.disruptions`.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -51,7 +53,7 @@ class Site:
     nursery: trio.Nursery
 
 
-# --- the chat --------------------------------------------------------------------------------------------------------
+# --- the chat -----------------------------------------------------------------------------------------------
 
 
 async def refuse_calls(site: Site, refusing: dict[str, list[Node]], lasting_s: float) -> None:
@@ -67,7 +69,10 @@ async def refuse_calls(site: Site, refusing: dict[str, list[Node]], lasting_s: f
 
 
 async def spread_outage(site: Site, call: str, nodes: list[Node], lasting_s: float) -> None:
-    """Refuse a call on the first node. Its clients then overload the others, which refuse new sessions for two renewals."""
+    """Refuse a call on the first node.
+
+    Its clients then overload the others, which refuse new sessions for two renewals.
+    """
     nodes[0].refused_calls.add(call)
     await trio.sleep(lasting_s / 4)
     for node in nodes[1:]:
@@ -114,7 +119,8 @@ async def stop_all(site: Site, shard: str, lasting_s: float) -> None:
 
 
 async def replace_pod(site: Site, node: Node) -> None:
-    # The address changes before the node is up. Otherwise an attempt that is under way would get a session at the old one.
+    # The address changes before the node is up. Otherwise an attempt that is under way would get a session at
+    # the old one.
     world, down_s = site.stage.world, site.stage.random.uniform(0.6, 2.5)
     async with trio.open_nursery() as together:
         together.start_soon(world.restart, node, down_s, node.build, GOING_AWAY)
@@ -148,11 +154,13 @@ async def deafen(site: Site, shard: str, lasting_s: float) -> None:
     world.deaf_accounts -= deaf
 
 
-# --- the agents ------------------------------------------------------------------------------------------------------
+# --- the agents ---------------------------------------------------------------------------------------------
 
 
 async def at_an_ending(site: Site, act: Callable[[], None]) -> None:
-    """Call `act`, which cancels tasks, a few steps of the scheduler before or after something else ends: a call, or all sessions of a node."""
+    """Call `act`, which cancels tasks, a few steps of the scheduler before or after something else ends: a
+    call, or all sessions of a node.
+    """
     random, steps = site.stage.random, [act]
     with trio.move_on_after(5):
         await site.service.endings.park()
@@ -225,7 +233,9 @@ HOST = {
     "clock wrong": (set_clock_wrong, "clock"),
     "peer absent": (isolate, "peers"),
 }
-"""By name: the function that disrupts a host, and the part of it that no other disruption can use meanwhile."""
+"""By name: the function that disrupts a host, and the part of it that no other disruption can use
+meanwhile.
+"""
 
 OF_CHAT = (
     *of_fleet.FAULTS,

@@ -1,4 +1,6 @@
-"""The driver through which a whole agent uses the simulated chat: heartbeats, functions and clean-up, and calls that nodes refuse."""
+"""The driver through which a whole agent uses the simulated chat: heartbeats, functions and clean-up, and
+calls that nodes refuse.
+"""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
@@ -36,7 +38,10 @@ TEXT_CALLS = ("attach", "send", "read", "replay")
 
 
 class ProbeConnection(DirectSession):
-    """The session of a user of the probes. It ends, stalls and half-opens with its node, as that of a canary does."""
+    """The session of a user of the probes.
+
+    It ends, stalls and half-opens with its node, as that of a canary does.
+    """
 
     position: object = None
 
@@ -101,7 +106,10 @@ class Functions(FakeChat):
 
 @dataclass
 class Service:
-    """The simulated chat with its functions. It stands for `canary.drivers.plugins.Drivers` on every machine."""
+    """The simulated chat with its functions.
+
+    It stands for `canary.drivers.plugins.Drivers` on every machine.
+    """
 
     world: ShapedWorld
     stores: Stores
@@ -134,7 +142,10 @@ class Service:
 
 
 class Driver:
-    """A `canary.drivers.Driver`, `ProbeDriver` and `HeartbeatRemoval` for one shard. The real driver `stream` does its clean-up."""
+    """A `canary.drivers.Driver`, `ProbeDriver` and `HeartbeatRemoval` for one shard.
+
+    The real driver `stream` does its clean-up.
+    """
 
     def __init__(self, service: Service, shard: str, stream: Any) -> None:
         self._stream, self._store = stream, service.stores.shards[shard]

@@ -1,4 +1,6 @@
-"""Runs `canary run` on a simulated machine, again and again, as a service manager would, and records what its agents report."""
+"""Runs `canary run` on a simulated machine, again and again, as a service manager would, and records what its
+agents report.
+"""
 
 import shutil
 from dataclasses import dataclass, field, replace

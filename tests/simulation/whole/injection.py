@@ -1,4 +1,6 @@
-"""Raises an exception in each long-lived task of a whole agent in turn, and checks that this ends only that part."""
+"""Raises an exception in each long-lived task of a whole agent in turn, and checks that this ends only that
+part.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
@@ -18,8 +20,9 @@ SETTLE_S = 8.0
 FAULT_S = 60.0
 
 NOT_PARTS = ("JudgeTask.run", "_Thread.run_to_end", "_serve_pages")
-"""The judge's own task, and what the simulation puts in place of the journal's thread and of the HTTP server. Those two have tests of
-their own."""
+"""The judge's own task, and what the simulation puts in place of the journal's thread and of the HTTP server.
+Those two have tests of their own.
+"""
 
 
 class InjectedBug(Exception):

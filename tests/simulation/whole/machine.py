@@ -1,7 +1,7 @@
 """The machine of a simulated agent: its clock, disk, threads and HTTP, all in virtual time.
 
-The agent's own code runs unchanged. `simulated_system` replaces what it takes from the operating system, and each replacement acts for
-the machine of the calling task.
+The agent's own code runs unchanged. `simulated_system` replaces what it takes from the operating system, and
+each replacement acts for the machine of the calling task.
 """
 
 import sqlite3
@@ -42,7 +42,9 @@ Internet = Callable[[httpx.Request], Awaitable[httpx.Response]]
 
 
 class _DatesByHost(NodeDates):
-    """An agent keeps a `Date` for each host name, and the nodes of `World.start_node` have none of their own."""
+    """An agent keeps a `Date` for each host name, and the nodes of `World.start_node` have none of
+    their own.
+    """
 
     def take(self) -> dict[str, ServerDate]:
         nameless = {node.name for node in self._world.by_address.values()}
@@ -71,7 +73,10 @@ class Machine:
     def __post_init__(self) -> None:
         self.dates = _DatesByHost(self.world)
         self.machine = self.name.encode().hex()
-        """Its id in the report of each heartbeat. Other agents ignore a report whose id is not hexadecimal."""
+        """Its id in the report of each heartbeat.
+
+        Other agents ignore a report whose id is not hexadecimal.
+        """
 
     def wall(self) -> float:
         return self.world.wall_at(self.world.clock.current_time()) + self.clock_error_s
@@ -154,7 +159,7 @@ def _tls_settings() -> ssl.SSLContext:
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
-# --- the disk --------------------------------------------------------------------------------------------------------
+# --- the disk -----------------------------------------------------------------------------------------------
 
 
 class _Database(sqlite3.Connection):
@@ -180,7 +185,7 @@ class _Database(sqlite3.Connection):
             raise error
 
 
-# --- HTTP ------------------------------------------------------------------------------------------------------------
+# --- HTTP ---------------------------------------------------------------------------------------------------
 
 
 def _noted_body(notice: Notification, stage: Stage) -> bytes:
@@ -216,11 +221,14 @@ async def _serve_pages(
         machine.pages, machine.site = {}, None
 
 
-# --- threads ---------------------------------------------------------------------------------------------------------
+# --- threads ------------------------------------------------------------------------------------------------
 
 
 async def _run_in_thread(function: Callable[..., Any], *arguments: object, **_: object) -> Any:
-    """Stand for `trio.to_thread.run_sync`. Only the journal's writer waits for something, so only it needs a thread."""
+    """Stand for `trio.to_thread.run_sync`.
+
+    Only the journal's writer waits for something, so only it needs a thread.
+    """
     await trio.lowlevel.checkpoint()
     if getattr(function, "__module__", "") == "canary.journal.thread":
         return await _Thread(partial(function, *arguments)).run_to_end()
@@ -233,7 +241,11 @@ def _writing_ahead(journal: Journal) -> nullcontext[Callable[[Sent], object]]:
 
 
 class _Thread(greenlet):
-    """Stands for a thread. It runs only while the event loop waits for it, so that the seed decides the order, and waits in virtual time."""
+    """Stands for a thread.
+
+    It runs only while the event loop waits for it, so that the seed decides the order, and waits in virtual
+    time.
+    """
 
     def __init__(self, function: Callable[[], Any]) -> None:
         super().__init__(function)

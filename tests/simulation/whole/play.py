@@ -1,7 +1,8 @@
-"""Simulates two or three whole agents, as `canary run` runs them, on one chat. Everything that happens follows from one seed.
+"""Simulates two or three whole agents, as `canary run` runs them, on one chat.
 
-In it are heartbeats, probes, clean-up, journal and sums, metrics and status, alerts, peers, and reloads. The export of traces and the
-rendering of the live page are not: each has a process of its own. A run has a phase with disruptions, and then one without, in which
+Everything that happens follows from one seed. In it are heartbeats, probes, clean-up, journal and sums,
+metrics and status, alerts, peers, and reloads. The export of traces and the rendering of the live page are
+not: each has a process of its own. A run has a phase with disruptions, and then one without, in which
 everything must recover.
 """
 
@@ -40,11 +41,16 @@ from tests.simulation.whole.stores import Stores
 
 WARM_UP_S = 15.0
 EVIDENCE_S = 45.0
-"""How long after a disruption its last evidence may come: a deadline of a probe or the audit window, and the wait for a session."""
+"""How long after a disruption its last evidence may come: a deadline of a probe or the audit window, and the
+wait for a session.
+"""
 POD_EVIDENCE_S = 120.0
 """With pods, a failed probe waits this much longer for a restart that would explain it."""
 RECOVERY_MAX_S = 3600.0
-"""The limit from the last disruption to the end of the last alert. It allows for the proof that a small loss is over."""
+"""The limit from the last disruption to the end of the last alert.
+
+It allows for the proof that a small loss is over.
+"""
 STOP_MAX_S = 60.0
 
 
@@ -66,7 +72,9 @@ class Options:
     """Those at the start. None: they are drawn."""
     probe_period_s: float = PROBE_PERIOD_S
     poll_s: float = 2.0
-    """The agents look for work less often than by default, because that would take most of the time and show nothing here."""
+    """The agents look for work less often than by default, because that would take most of the time and show
+    nothing here.
+    """
     evaluate_s: float = 1.0
     """The time between two evaluations of an open incident, which take most of the time of a long one."""
     chat: ChatShape = field(default_factory=ChatShape)
@@ -110,7 +118,10 @@ def draw(seed: int) -> Options:
 
 
 def draw_with_chat(seed: int) -> Options:
-    """Return the options of `draw` for a chat that the seed chooses too. In half of the runs, one fault turns into others."""
+    """Return the options of `draw` for a chat that the seed chooses too.
+
+    In half of the runs, one fault turns into others.
+    """
     options, random = draw(seed), Random(f"chat {seed}")
     chat = ChatShape(
         access=random.choice(["nodes", "balancer", "balancer", "pods"]),
@@ -307,7 +318,10 @@ def _site(options: Options, clock: VirtualClock, folder: Path, nursery: trio.Nur
 
 
 async def _recover(run: Run) -> None:
-    """Wait until no incident and no alert is open. A check after the run decides whether that took too long."""
+    """Wait until no incident and no alert is open.
+
+    A check after the run decides whether that took too long.
+    """
     await trio.sleep(EVIDENCE_S + (POD_EVIDENCE_S if run.options.chat.access == "pods" else 0))
     with trio.move_on_after(RECOVERY_MAX_S):
         while all(host.is_running for host in run.hosts) and (

@@ -1,4 +1,7 @@
-"""The promises that whole agents must keep in every simulated run. Each check yields one line for each thing that is wrong."""
+"""The promises that whole agents must keep in every simulated run.
+
+Each check yields one line for each thing that is wrong.
+"""
 
 import re
 import sqlite3
@@ -64,7 +67,7 @@ def sent_once(run: Run) -> Iterator[str]:
             yield f"{name} was sent {message.posts} times"
 
 
-# --- alerts ----------------------------------------------------------------------------------------------------------
+# --- alerts -------------------------------------------------------------------------------------------------
 
 
 def paged_with_cause(run: Run) -> Iterator[str]:
@@ -74,8 +77,8 @@ def paged_with_cause(run: Run) -> Iterator[str]:
                 incident = event.incident
                 if event.change is Change.OPENED and not _has_cause(run, incident, at):
                     yield (
-                        f"{host.machine.name} opened {incident.function} {incident.kind.value} on {incident.shards} at {at:.0f} s"
-                        f" without cause: {event.reason}; {incident.reason}"
+                        f"{host.machine.name} opened {incident.function} {incident.kind.value} on "
+                        f"{incident.shards} at {at:.0f} s without cause: {event.reason}; {incident.reason}"
                     )
 
 
@@ -245,7 +248,9 @@ def _is_about(alert: Alert, functions: Iterable[str], shards: Iterable[str]) -> 
 
 
 def incidents_alerted(run: Run) -> Iterator[str]:
-    """Check that the webhook got each incident from some agent, unless its agent was killed before it could store or send it."""
+    """Check that the webhook got each incident from some agent, unless its agent was killed before it could
+    store or send it.
+    """
     alerts = run.site.internet.alerts
     closed_at = {alert.subject: alert.at if alert.closes else inf for alert in alerts}
     for host in run.hosts:
@@ -265,12 +270,15 @@ def alerts_closed(run: Run) -> Iterator[str]:
         if exemptions.is_forgotten(run, alert, run.stopped_at):
             continue
         summary = alert.body.get("data", alert.body.get("payload"))["summary"]
-        yield f"{alert.subject} from {alert.machine} at {alert.at:.0f} s is open {RECOVERY_MAX_S:.0f} s after the end: {summary}"
+        yield (
+            f"{alert.subject} from {alert.machine} at {alert.at:.0f} s is open {RECOVERY_MAX_S:.0f} s after "
+            f"the end: {summary}"
+        )
     for host in run.hosts:
         yield from (f"{host.machine.name}: incident {name} is open" for name in host.open_incidents())
 
 
-# --- journals --------------------------------------------------------------------------------------------------------
+# --- journals -----------------------------------------------------------------------------------------------
 
 
 def journals_open(run: Run) -> Iterator[str]:
@@ -286,7 +294,8 @@ def journals_open(run: Run) -> Iterator[str]:
 def sums_true(run: Run) -> Iterator[str]:
     """Check the deliveries in the sums against the chat's own record, minute by minute.
 
-    Where the agents were undisturbed they must be equal. Elsewhere a journal must not have more than truly arrived.
+    Where the agents were undisturbed they must be equal. Elsewhere a journal must not have more than truly
+    arrived.
     """
     for host in run.hosts:
         # What arrives during the visit of a user is not in the sums.
@@ -318,7 +327,8 @@ def sums_true(run: Run) -> Iterator[str]:
 
 
 def _arrived_by_minute(run: Run, host: Host, has_visits: bool) -> dict[float, list[float]]:
-    # Returns the latency of each delivery to a canary of this host, by the minute in which its heartbeat was due.
+    # Returns the latency of each delivery to a canary of this host, by the minute in which its heartbeat was
+    # due.
     truth, receivers = run.site.stage.world.truth, run.site.service.receivers
     first_at: dict[tuple[str, str], float] = {}
     for (name, connection), delivery in truth.deliveries.items():

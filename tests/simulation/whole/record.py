@@ -132,7 +132,8 @@ class Record:
 
     def add_lookup(self, what: str, asker: Party, message: Message, window_s: float, store: str) -> None:
         lag_s = message.readable_at - message.committed_at
-        # Until the audit window ends, no client can distinguish a store that has lost a message from one that lags.
+        # Until the audit window ends, no client can distinguish a store that has lost a message from one that
+        # lags.
         kinds = {Kind.STALE} if lag_s or not message.stored else set()
         kinds |= _absences(message, window_s) & {Kind.LOST if what == "stored" else Kind.UNREPLAYED}
         if message.store != store:

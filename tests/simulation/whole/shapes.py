@@ -1,4 +1,6 @@
-"""The ways in which a simulated chat is reached: at named nodes, behind a load balancer, or as pods with changing addresses."""
+"""The ways in which a simulated chat is reached: at named nodes, behind a load balancer, or as pods with
+changing addresses.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,14 +16,18 @@ from tests.simulation.whole.limits import Limiter
 from tests.simulation.whole.machine import this_machine
 
 CAPACITY = 1.75
-"""A shard carries this many times the usual heartbeats, and queues the rest. That is less than a suspect shard gets."""
+"""A shard carries this many times the usual heartbeats, and queues the rest.
+
+That is less than a suspect shard gets.
+"""
 
 
 class ShapedWorld(World):
-    """A chat that is reached as `Deployment.chat` says. Only the nodes that the deployment lists are in service.
+    """A chat that is reached as `Deployment.chat` says.
 
-    The load balancer chooses a node for each new session, and sends the user's calls there too. It avoids the nodes that refuse
-    connections, and notices no other fault.
+    Only the nodes that the deployment lists are in service. The load balancer chooses a node for each new
+    session, and sends the user's calls there too. It avoids the nodes that refuse connections, and notices no
+    other fault.
     """
 
     deployment: Deployment
@@ -73,7 +79,10 @@ class ShapedWorld(World):
 
     @contextmanager
     def new_session(self, user: Canary) -> Iterator[None]:
-        """Choose a node for a session that lasts for the block. The user's calls follow the newest session that is open."""
+        """Choose a node for a session that lasts for the block.
+
+        The user's calls follow the newest session that is open.
+        """
         key = _client(user)
         self._chosen.pop(key, None)
         nodes = self._session_nodes.setdefault(key, [])

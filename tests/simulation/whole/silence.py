@@ -1,4 +1,6 @@
-"""Plays failures, acknowledgements, maintenance and deaths of agents in an order that a seed chooses, and checks the pages."""
+"""Plays failures, acknowledgements, maintenance and deaths of agents in an order that a seed chooses, and
+checks the pages.
+"""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -25,7 +27,10 @@ from tests.simulation.whole.play import Run
 SPREAD_S = 10
 """The time in which the peers get what an operator has entered. `canary maintenance` waits for that."""
 PAGE_S, LATE_S = 45, 20
-"""A failure must page within the first time. It may page for the second time after its end, which takes some tests to see."""
+"""A failure must page within the first time.
+
+It may page for the second time after its end, which takes some tests to see.
+"""
 
 Step = tuple
 """A method of `Night`, its arguments, and the pause after it."""
@@ -78,7 +83,10 @@ class Span:
 
 
 class Night:
-    """Plays steps, and records what truly happened. Nodes are numbered from 1. Agent 0 sends the heartbeats."""
+    """Plays steps, and records what truly happened.
+
+    Nodes are numbered from 1. Agent 0 sends the heartbeats.
+    """
 
     def __init__(self, steps: Sequence[Step]) -> None:
         self.steps = steps
@@ -202,7 +210,9 @@ class Night:
         return acknowledgement.about == failure.about and _any_during(same, at - PAGE_S, at)
 
     def _is_paged(self, failure: Span, destination: str, at: float) -> bool:
-        """Return True if an alert is open that has woken a person since the acknowledgements of other failures."""
+        """Return True if an alert is open that has woken a person since the acknowledgements of other
+        failures.
+        """
         others = [
             one.from_at
             for one in self.acknowledgements

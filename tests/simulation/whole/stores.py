@@ -1,4 +1,5 @@
-"""What the simulated chat stores, behind the REST API of `canary.testing`, so that the real driver's clean-up runs on it.
+"""What the simulated chat stores, behind the REST API of `canary.testing`, so that the real driver's clean-up
+runs on it.
 
 People use the chat too. They copy canary's messages, with all fields, and none of theirs may be deleted.
 """

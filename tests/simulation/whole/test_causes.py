@@ -1,4 +1,6 @@
-"""One fault, one story: two agents, faults of text and of functions at the same time, and what each destination gets."""
+"""One fault, one story: two agents, faults of text and of functions at the same time, and what each
+destination gets.
+"""
 
 from collections import Counter
 from dataclasses import dataclass, replace
@@ -19,7 +21,10 @@ from tests.simulation.whole.scripts import options
 
 FUNCTIONS = {"edit", "delete", "reaction"}
 TEXT_S, FUNCTIONS_S = 60.0, 240.0
-"""How long the faults last. While text fails, it stands for the functions of its shard, so those fail for longer."""
+"""How long the faults last.
+
+While text fails, it stands for the functions of its shard, so those fail for longer.
+"""
 
 
 @dataclass(frozen=True)
@@ -73,7 +78,10 @@ def together() -> list[object]:
 
 
 def played(causes: tuple[Cause, ...], killed: int | None = None) -> list[Alert]:
-    """Play the faults, and return what the destinations have got. `killed` is the agent that dies at the first alert."""
+    """Play the faults, and return what the destinations have got.
+
+    `killed` is the agent that dies at the first alert.
+    """
     random = Random(str([cause.name for cause in causes]))
 
     async def script(run: Run) -> None:

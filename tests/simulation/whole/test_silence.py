@@ -1,4 +1,6 @@
-"""Acknowledgements and maintenance while agents die: each failure that they do not cover pages, and none that has ended."""
+"""Acknowledgements and maintenance while agents die: each failure that they do not cover pages, and none that
+has ended.
+"""
 
 import pytest
 import trio

@@ -1,4 +1,6 @@
-"""Whole agents in virtual time: the stories that failing seeds have shown, and that the checks detect what is wrong."""
+"""Whole agents in virtual time: the stories that failing seeds have shown, and that the checks detect what is
+wrong.
+"""
 
 from functools import partial
 

@@ -1,4 +1,5 @@
-"""Measures whether the agents grow: over days with a deploy every hour, or while node after node is replaced by one at a new address.
+"""Measures whether the agents grow: over days with a deploy every hour, or while node after node is replaced
+by one at a new address.
 
 Every build and every new node has a new name.
 """
@@ -28,7 +29,10 @@ GROWTH_MAX = 1.05
 REPLACE_EVERY_S = 240.0
 """200 replacements then take more than twice the six hours for which the judge remembers a node."""
 GONE_WITHIN_S = 45.0
-"""After this time no agent may show a node that is gone. Only its heartbeats tell an agent where another one's canaries are."""
+"""After this time no agent may show a node that is gone.
+
+Only its heartbeats tell an agent where another one's canaries are.
+"""
 NODE_SERIES_S = 60.0
 """The series `canary_node_*` stay this much longer, as their reference states."""
 
@@ -37,7 +41,9 @@ NODE_SERIES_S = 60.0
 class Size:
     hour: int
     objects: int
-    """The objects that the garbage collector tracks, and the entries of all containers in canary's objects."""
+    """The objects that the garbage collector tracks, and the entries of all containers in canary's
+    objects.
+    """
     series: int
     descriptors: int
 
@@ -105,7 +111,8 @@ def play_week(hours: int) -> Week:
 
 def play_replacements(replacements: int) -> Week:
     week = Week(ceil(replacements * REPLACE_EVERY_S / HOUR_S))
-    # The judge keeps a limited number of heartbeats. At this rate it has that many after about half of the time.
+    # The judge keeps a limited number of heartbeats. At this rate it has that many after about half of the
+    # time.
     options = replace(_options(), nodes=3, period_s=10.0, functions=frozenset({"edit"}))
     return _play(week, week.replace_nodes, options)
 

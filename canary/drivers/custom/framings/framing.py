@@ -1,7 +1,7 @@
 """The interface of a framing, and the framing `json`, which wraps nothing.
 
-A framing is what a realtime library adds around an application's messages: greeting, pings, and the pairing of answers with requests.
-It does no input or output. There is one object for each connection.
+A framing is what a realtime library adds around an application's messages: greeting, pings, and the pairing
+of answers with requests. It does no input or output. There is one object for each connection.
 """
 
 from collections.abc import Iterator, Mapping
@@ -95,9 +95,15 @@ class Framing:
         "subscribe": {KIND: Name("join", ASK_JOIN), ROOM: "{room}"},
         "send": {KIND: Name("message", ASK_SEND), ROOM: "{room}", TEXT: "{text}"},
     }
-    """For `subscribe` and `send`, the usual `frame`. `canary init` asks for each `Name` in it, and errors show it as an example."""
+    """For `subscribe` and `send`, the usual `frame`.
+
+    `canary init` asks for each `Name` in it, and errors show it as an example.
+    """
     usual_auth: ClassVar[Mapping[str, str]] = {}
-    """The `connect.auth` that `canary init` offers if the greeting takes the password itself. Empty: it offers a login over HTTP."""
+    """The `connect.auth` that `canary init` offers if the greeting takes the password itself.
+
+    Empty: it offers a login over HTTP.
+    """
     login_refusals: ClassVar[tuple[int, ...]] = (1008, 3000, 3003, 4001, 4003, 4401, 4403)
     """The close codes by which servers reject a login."""
     protocol_refusals: ClassVar[Mapping[int, str]] = {}
@@ -147,9 +153,10 @@ class Framing:
         return None
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
-        """Yield the parts of a websocket message. Raises ValueError or RecursionError if it breaks the framing.
+        """Yield the parts of a websocket message.
 
-        A message that begins with `{` and is not valid JSON breaks the framing.
+        Raises ValueError or RecursionError if it breaks the framing. A message that begins with `{` and is
+        not valid JSON breaks the framing.
         """
         # The chat's clients cannot read a broken object, so it must not count as a delivery.
         events = (

@@ -41,7 +41,10 @@ class GraphqlWs(Framing):
     skips_invalid = False
     silence_max_s = 12.0
     protocol_refusals: ClassVar[Mapping[int, str]] = {
-        1002: "the server may speak the older protocol of subscriptions-transport-ws, which this preset does not",
+        1002: (
+            "the server may speak the older protocol of subscriptions-transport-ws, "
+            "which this preset does not"
+        ),
         4406: "the server does not accept the subprotocol",
     }
     usual_frames: ClassVar[Mapping[str, Any]] = {

@@ -1,6 +1,7 @@
 """The names that an application chooses in its frames, such as that of the event for a new message.
 
-A preset has its usual frames with a `Name` in each such place. `canary init` asks for them, and an error shows the usual ones.
+A preset has its usual frames with a `Name` in each such place. `canary init` asks for them, and an error
+shows the usual ones.
 """
 
 from collections.abc import Callable

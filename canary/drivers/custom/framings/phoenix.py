@@ -13,10 +13,16 @@ from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
 from canary.drivers.lenient_json import read_json, read_with
 
 BINARY_KINDS = (b"\0", b"\1", b"\2", b"\3")
-"""The first byte of a push, reply or broadcast with a binary payload. Other users of a room may send those."""
+"""The first byte of a push, reply or broadcast with a binary payload.
+
+Other users of a room may send those.
+"""
 
 USER_BROADCAST = b"\4"
-"""The first byte of a broadcast of Supabase Realtime with `vsn=2.0.0`. Source: `serializer.ts` of realtime-js."""
+"""The first byte of a broadcast of Supabase Realtime with `vsn=2.0.0`.
+
+Source: `serializer.ts` of realtime-js.
+"""
 JSON_ENCODING = 1
 
 

@@ -1,6 +1,7 @@
 """Version 7 of the Pusher Channels protocol, which Laravel Reverb, soketi and AnyCable speak too.
 
-Source: https://pusher.com/docs/channels/library_auth_reference/ (pusher-websockets-protocol, auth-signatures, rest-api)
+Source: https://pusher.com/docs/channels/library_auth_reference/ (pusher-websockets-protocol, auth-signatures,
+rest-api)
 """
 
 import hmac
@@ -26,10 +27,15 @@ from canary.drivers.custom.templates import Values
 from canary.drivers.lenient_json import read_json
 
 EVENTS_PATH = re.compile(r"/apps/[^/]+/events$")
-"""The call of Pusher's HTTP API that publishes. Other paths are the application's own, and get no signature."""
+"""The call of Pusher's HTTP API that publishes.
+
+Other paths are the application's own, and get no signature.
+"""
 
 REFUSED_EVENT_CODES = (4009, 4301)
-"""The errors by which a server refuses a client event: no member of the channel; such events are off or over their rate."""
+"""The errors by which a server refuses a client event: no member of the channel; such events are off or over
+their rate.
+"""
 
 PONG_S = 30.0
 """How long Pusher's client waits for the answer to its ping."""

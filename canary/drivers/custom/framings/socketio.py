@@ -1,8 +1,10 @@
 """Socket.IO: protocol 5 inside Engine.IO 4, and for Socket.IO 2 protocol 4 inside Engine.IO 3.
 
-A server of version 2 also serves a client that asks for Engine.IO 4. It admits the client at once, without an id, and expects its pings.
+A server of version 2 also serves a client that asks for Engine.IO 4. It admits the client at once, without an
+id, and expects its pings.
 
-Source: https://github.com/socketio/socket.io-protocol, and docs/engine.io-protocol/v4-current.md in https://github.com/socketio/socket.io
+Source: https://github.com/socketio/socket.io-protocol, and docs/engine.io-protocol/v4-current.md in
+https://github.com/socketio/socket.io
 """
 
 import re
@@ -46,7 +48,10 @@ class SocketIo(Framing):
     can_poll = has_auth = confirms = acknowledges = True
     skips_invalid = False
     protocol_refusals: ClassVar[Mapping[int, str]] = {
-        1005: "the server could not read the greeting; it may use MessagePack or another parser, which this preset does not",
+        1005: (
+            "the server could not read the greeting; it may use MessagePack or another parser, "
+            "which this preset does not"
+        ),
     }
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": [Name("join", ASK_JOIN), "{room}"],

@@ -134,7 +134,10 @@ class _FrameReader:
         """The number of bytes that were dropped of this body, because it is too large."""
 
     def feed(self, data: bytes) -> Iterator[tuple[_Head, bytes]]:
-        """Yield the head and body of each frame that is complete now. Raises ValueError for invalid data and beyond a limit."""
+        """Yield the head and body of each frame that is complete now.
+
+        Raises ValueError for invalid data and beyond a limit.
+        """
         self._unread += data
         while True:
             head = self._head = self._head or self._take_head()
@@ -195,7 +198,10 @@ def _unescaped(text: str) -> str:
 
 
 def _with_feasible_offer(heart_beat: str) -> str:
-    """Return the header `heart-beat` without a promise that canary cannot keep. The broker would close the connection."""
+    """Return the header `heart-beat` without a promise that canary cannot keep.
+
+    The broker would close the connection.
+    """
     offered, _, wanted = heart_beat.partition(",")
     if offered.strip().isdecimal() and 0 < int(offered) < OFFER_MIN_MS:
         return f"{OFFER_MIN_MS},{wanted}"

@@ -20,9 +20,13 @@ GUIDE = Guide(
     describe=describe,
     if_repeated=(
         "Every message arrived more than once. If previews or notifications repeat the text, "
-        "add `receive.match` with a pattern that only the message itself contains; `canary check --frames` shows both."
+        "add `receive.match` with a pattern that only the message itself contains; "
+        "`canary check --frames` shows both."
     ),
-    if_not_echoed="Only senders miss their own messages. If the chat is meant to skip them, write `echo = false` in the table `send`.",
+    if_not_echoed=(
+        "Only senders miss their own messages. If the chat is meant to skip them, "
+        "write `echo = false` in the table `send`."
+    ),
     complete=complete,
     try_further=try_browser_keys,
 )

@@ -1,4 +1,7 @@
-"""Reads what an operator has copied from the network panel of a browser. Each function raises ValueError with a remedy."""
+"""Reads what an operator has copied from the network panel of a browser.
+
+Each function raises ValueError with a remedy.
+"""
 
 import json
 import re
@@ -43,7 +46,10 @@ def read_body(answer: str) -> dict[str, Any]:
 
 
 def read_request(answer: str) -> dict[str, Any]:
-    """Return the keys of a step for an answer such as `POST /messages {"text":"{text}"}`. Empty if it is no request."""
+    """Return the keys of a step for an answer such as `POST /messages {"text":"{text}"}`.
+
+    Empty if it is no request.
+    """
     request = REQUEST.fullmatch(answer)
     if request is None:
         return {}

@@ -27,7 +27,10 @@ Result = TypeVar("Result")
 
 
 def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
-    """Ask for the application's names, and return the description. A step that the chat lacks is there as unused keys."""
+    """Ask for the application's names, and return the description.
+
+    A step that the chat lacks is there as unused keys.
+    """
     preset = settings.get("preset") or ask("Realtime library of the chat", Framing.name, tuple(PRESETS))
     preset_key = DraftKey("preset", preset, f"The realtime library: {', '.join(PRESETS)}.")
     if preset not in PRESETS:
@@ -105,7 +108,7 @@ class _Dialogue:
     def _has_token(self) -> bool:
         return bool(self.login) and "token" in self.login[-1].get("take", {})
 
-    # --- the connection and the login --------------------------------------------------------------------------------
+    # --- the connection and the login -----------------------------------------------------------------------
 
     def _connect(self) -> None:
         for name, meaning in self.framing.needs.items():
@@ -231,7 +234,7 @@ class _Dialogue:
             self.add(f"{table}.{key}", value, means, is_used)
             means = ""  # one comment for the step
 
-    # --- rooms and messages ------------------------------------------------------------------------------------------
+    # --- rooms and messages ---------------------------------------------------------------------------------
 
     def _subscribe(self) -> None:
         framing = self.framing
@@ -291,7 +294,10 @@ class _Dialogue:
         return join is not None and "room" in placeholders(join.value)
 
     def _named(self, frame: Any, has_rooms: bool) -> Any:
-        """Return a usual frame with the application's names. The answer for a field may also drop it, or replace its object."""
+        """Return a usual frame with the application's names.
+
+        The answer for a field may also drop it, or replace its object.
+        """
         if isinstance(frame, Name):
             return self._name(frame, frame.question, frame.usual)
         if isinstance(frame, list):
@@ -336,7 +342,10 @@ class _Dialogue:
             messages = self._text("Field of the answer that has the messages, or . for all of it", "messages")
         else:
             path, messages = "/api/rooms/{room}/messages?limit={limit}", "messages"
-        means = "Lists the newest messages of a room. Without it, canary cannot judge whether a message is stored."
+        means = (
+            "Lists the newest messages of a room. Without it, "
+            "canary cannot judge whether a message is stored."
+        )
         self.add("history.get", path, means, is_used)
         self.add("history.list", messages, "The dotted path of the messages in the answer.", is_used)
         if self._has_token:

@@ -1,7 +1,7 @@
 """Recognises the framing of a server by its greeting.
 
-An unknown application may publish any frame to its users, or crash on one that it cannot parse. So a frame is sent only to a
-server that has chosen the framing's subprotocol or path.
+An unknown application may publish any frame to its users, or crash on one that it cannot parse. So a frame is
+sent only to a server that has chosen the framing's subprotocol or path.
 """
 
 from contextlib import AbstractAsyncContextManager, suppress
@@ -30,7 +30,10 @@ UNKNOWN_WORD = "canary-init"
 
 
 async def recognise(url: str, network: Network) -> dict[str, str]:
-    """Return `preset` if the server greets like one of the framings at its usual path. Raises Unreachable and OwnFault."""
+    """Return `preset` if the server greets like one of the framings at its usual path.
+
+    Raises Unreachable and OwnFault.
+    """
     for framing in PRESETS.values():
         if framing.path is None or framing.needs:
             continue

@@ -3,10 +3,12 @@
 The trial must not harm a chat that was never tested with other clients than its own:
 
 * It sends only the operator's frames, in their order, and nothing in a session whose join was refused.
-* It first asks for an answer to each frame, because a handler may call its callback without checking that there is one.
+* It first asks for an answer to each frame, because a handler may call its callback without checking that
+  there is one.
 * It sends about ten heartbeats, a second apart. Their lengths rise, and stop at the first that is too long.
 
-Both users connect to the first node, so that a fault between the nodes does not become a part of the description.
+Both users connect to the first node, so that a fault between the nodes does not become a part of the
+description.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -139,7 +141,7 @@ class _Trial:
         self._set(name, value, finding)
         self.say(finding)
 
-    # --- sessions ------------------------------------------------------------------------------------------------------
+    # --- sessions -------------------------------------------------------------------------------------------
 
     @asynccontextmanager
     async def _pair(self, draft: Draft) -> AsyncIterator[_Pair]:
@@ -219,7 +221,7 @@ class _Trial:
         else:
             self._found("connect.overlap", False, "A user may have only one session.")
 
-    # --- messages ------------------------------------------------------------------------------------------------------
+    # --- messages -------------------------------------------------------------------------------------------
 
     async def _try_message(self, pair: _Pair) -> None:
         description, send = self._description, self._description.send
@@ -318,14 +320,18 @@ async def _arrival(session: CustomSession, name: HeartbeatId, deadline_at: float
 
 
 def _is_assumed(step: DescribedStep) -> bool:
-    """Return whether only the preset expects an answer. If the operator has described one, its absence is a mistake to report."""
+    """Return whether only the preset expects an answer.
+
+    If the operator has described one, its absence is a mistake to report.
+    """
     return step.expect is None and not step.take
 
 
 def _complaint_text(receiver: CustomSession) -> str:
     """Return the error that the chat has sent after a frame whose answer is not awaited, or an empty text.
 
-    The receiver has only joined. An error that only the sender got may answer its message, and the error of `send` quotes it.
+    The receiver has only joined. An error that only the sender got may answer its message, and the error of
+    `send` quotes it.
     """
     if not receiver.complaint():
         return ""
@@ -336,7 +342,10 @@ def _complaint_text(receiver: CustomSession) -> str:
 
 def _undelivered_text(error: DriverError | None, has_echo: bool) -> str:
     if has_echo:
-        return "a message reached its sender and no other user; check the step `subscribe`, and `{room}` in `send`"
+        return (
+            "a message reached its sender and no other user; check the step `subscribe`, "
+            "and `{room}` in `send`"
+        )
     advice = (
         "no user got the message of the step `send`; compare it and `subscribe` with what a browser sends"
     )

@@ -26,7 +26,8 @@ ATTRIBUTE = re.compile(
 
 ERROR_WORDS = re.compile(
     r"error\b|\b(?:fail(?:ed|ure)?|invalid|denied|forbidden|unauthori[sz]ed|refused|rejected|banned|taken|required|cannot"
-    r"|must|wrong|in use|is full|too (?:many|long|fast)|not (?:allowed|found|auth\w+|logged|permitted|a member|in\b))",
+    r"|must|wrong|in use|is full|too (?:many|long|fast)|not (?:allowed|found|auth\w+|logged|permitted|a "
+    r"member|in\b))",
     re.IGNORECASE,
 )
 """An answer that is only a text may also be an id or a word such as `ok`, so its words decide."""
@@ -76,7 +77,10 @@ def value_at(source: str, document: Any, headers: httpx.Headers) -> Any:
 
 
 def _between(text: str, pattern: str) -> str | None:
-    """Return the first part of a text that stands where `pattern` has its `*`. A `*` at the end takes the rest."""
+    """Return the first part of a text that stands where `pattern` has its `*`.
+
+    A `*` at the end takes the rest.
+    """
     before, _, after = pattern.partition("*")
     if (start := text.find(before)) < 0:
         return None
@@ -120,7 +124,8 @@ def is_readable(document: Any) -> bool:
 def meaning_of(answer: Any, values: Values) -> Meaning:
     """Return REFUSAL if an answer contains an error, FAILURE if that is one of the server (a code from 500 on), and else ANSWER.
 
-    Of several arguments the first one counts, as in the callbacks of Node.js. `values` are the placeholders of the step.
+    Of several arguments the first one counts, as in the callbacks of Node.js. `values` are the placeholders
+    of the step.
     """
     if isinstance(answer, list) and answer:
         answer = answer[0]

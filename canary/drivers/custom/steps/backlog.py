@@ -1,7 +1,8 @@
-"""Recognises the recent messages that many chats send to a client that joins. They are neither deliveries nor duplicates.
+"""Recognises the recent messages that many chats send to a client that joins.
 
-A heartbeat belongs to the backlog of a session if it existed before the session was open. That is certain if the driver had sent or
-received it by then. Only for other heartbeats does the time in their tag decide, because it comes from another agent's clock.
+They are neither deliveries nor duplicates. A heartbeat belongs to the backlog of a session if it existed
+before the session was open. That is certain if the driver had sent or received it by then. Only for other
+heartbeats does the time in their tag decide, because it comes from another agent's clock.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,10 @@ KNOWN_MAX = 2000
 """The number of heartbeats, and of agents, that are remembered."""
 
 JOINING_S = 1.0
-"""The time in a tag decides only for this long after a session has opened. So a wrong clock cannot hide later deliveries."""
+"""The time in a tag decides only for this long after a session has opened.
+
+So a wrong clock cannot hide later deliveries.
+"""
 JITTER_S = 1.0
 """How much faster than the previous one a delivery may be."""
 BURST_S = 0.25
@@ -24,16 +28,23 @@ BURST_S = 0.25
 
 
 class KnownHeartbeats:
-    """Numbers the heartbeats of a shard in the order in which the driver sends or first receives them. `wall` returns the Unix time."""
+    """Numbers the heartbeats of a shard in the order in which the driver sends or first receives them.
+
+    `wall` returns the Unix time.
+    """
 
     def __init__(self, wall: Callable[[], float]) -> None:
         self.wall = wall
         self.count = 0
         self.numbers: dict[HeartbeatId, int] = {}
         self.lags_s: dict[str, float] = {}
-        """By the run of another agent: the latency of its last heartbeat, plus the difference between the clocks."""
+        """By the run of another agent: the latency of its last heartbeat, plus the difference between the
+        clocks.
+        """
         self.passed_at = -inf
-        """The latest time after which every member was due a heartbeat: the send of an accepted one, or a first arrival."""
+        """The latest time after which every member was due a heartbeat: the send of an accepted one, or a
+        first arrival.
+        """
 
     def add(self, heartbeat: HeartbeatId) -> None:
         self.count += 1
@@ -41,7 +52,10 @@ class KnownHeartbeats:
 
 
 class Backlog:
-    """The backlog of one session. Create it at the moment `opened_at` when the subscriptions are confirmed."""
+    """The backlog of one session.
+
+    Create it at the moment `opened_at` when the subscriptions are confirmed.
+    """
 
     __slots__ = (
         "_count",
@@ -76,7 +90,8 @@ class Backlog:
         if is_older:
             self._last_at = receipt.at
             return True
-        # A chat may read the backlog just after the join. It then ends with what the session has received live meanwhile.
+        # A chat may read the backlog just after the join. It then ends with what the session has received
+        # live meanwhile.
         if receipt.at < self._last_at + BURST_S and receipt.heartbeat in self._first_live:
             self._first_live.remove(receipt.heartbeat)
             return True

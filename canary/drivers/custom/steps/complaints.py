@@ -1,6 +1,7 @@
 """Finds the chat's own words for an error in what it has sent.
 
-These are guesses from usual field names and English words. They choose what an error quotes, and never let a step succeed.
+These are guesses from usual field names and English words. They choose what an error quotes, and never let a
+step succeed.
 """
 
 import re
@@ -29,7 +30,10 @@ STATUS = re.compile(r"[45]\d\d\b")
 
 
 def words_of(message: str) -> str:
-    """Return the code and the sentences of a JSON message, such as `401 wrong password`. Return any other message whole."""
+    """Return the code and the sentences of a JSON message, such as `401 wrong password`.
+
+    Return any other message whole.
+    """
     fields = list(_fields(from_json_or_text(message.encode(errors="replace"))))
     sentences = [value for name, value in fields if name in WORD_FIELDS and value and isinstance(value, str)]
     codes = [str(value) for name, value in fields if name in CODE_FIELDS and str(value).isdecimal()]
@@ -64,7 +68,8 @@ def is_refusal(message: str) -> bool:
 def first_answer(messages: Sequence[Heard]) -> Heard | None:
     """Return the first error, else the first message that reads like one, else the first message.
 
-    A welcome or the news of another user may come before the error, and later errors often only follow from the first.
+    A welcome or the news of another user may come before the error, and later errors often only follow from
+    the first.
     """
     return max(messages, key=lambda one: (one.is_tied, one.is_error, is_complaint(one.text)), default=None)
 
@@ -80,7 +85,10 @@ def paraphrase(heard: Heard) -> str:
 
 
 def remedy_for(words: str, step: str) -> str:
-    """Return the key that avoids the error with these words in a step, as the end of a message. Empty if none is known."""
+    """Return the key that avoids the error with these words in a step, as the end of a message.
+
+    Empty if none is known.
+    """
     if names_rate_limit(words) and re.search(r"\bpings?\b", words, re.IGNORECASE):
         return "; give the chat's own ping as `ping.frame`, and write `ping.websocket = false`"
     if step == "send" and names_rate_limit(words):

@@ -9,8 +9,9 @@ from canary.events import Canary
 class NodeCalls(Calls):
     """Returns each cookie to the address that has set it.
 
-    A node behind a proxy sets its cookies for the public address: `Secure`, and perhaps with a `Domain`. A browser would withhold
-    them from the node's own address. They reveal nothing to the address from which they came.
+    A node behind a proxy sets its cookies for the public address: `Secure`, and perhaps with a `Domain`. A
+    browser would withhold them from the node's own address. They reveal nothing to the address from which
+    they came.
     """
 
     ignored_cookies: tuple[str, ...] = ()

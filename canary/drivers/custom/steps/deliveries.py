@@ -31,7 +31,10 @@ class _Arrived(NamedTuple):
 
 
 class MessageIds:
-    """Finds the heartbeat of a delivery that has only the chat's id of the message. It may arrive before the sender has the id."""
+    """Finds the heartbeat of a delivery that has only the chat's id of the message.
+
+    It may arrive before the sender has the id.
+    """
 
     def __init__(self) -> None:
         self._heartbeats: dict[str, HeartbeatId] = {}

@@ -27,7 +27,10 @@ class CreatedRooms:
         self._lock = trio.Lock()
 
     async def values(self, canary: Canary, login: Values, room: Room) -> dict[str, Any]:
-        """Return the placeholders of a room. The first canary that asks creates it. Raises AttachError and OwnFault."""
+        """Return the placeholders of a room.
+
+        The first canary that asks creates it. Raises AttachError and OwnFault.
+        """
         if self._steps and room not in self._taken:
             async with self._lock:
                 if room not in self._taken:

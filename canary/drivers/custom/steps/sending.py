@@ -88,8 +88,8 @@ class _RefusedAndRenewed(SenderRefused):
 class _Suspicious(CodedError):
     """Raised when the answer to a submission is a failure that an expired login can cause.
 
-    `failure` is the error if the login is not the cause, and `login` has the placeholders of the login that was used.
-    `answer` is the body or the frame, and `node` the one that has answered an HTTP request.
+    `failure` is the error if the login is not the cause, and `login` has the placeholders of the login that
+    was used. `answer` is the body or the frame, and `node` the one that has answered an HTTP request.
     """
 
     def __init__(
@@ -117,7 +117,10 @@ class _Conversation:
 
 
 def recipient_of(description: Description, session: CustomSession) -> dict[str, Any]:
-    """Return the placeholders that address a message to the user of a session. Empty if messages go to a room."""
+    """Return the placeholders that address a message to the user of a session.
+
+    Empty if messages go to a room.
+    """
     values = session.connections[0].framing.values
     return {f"to_{name}": values[name] for name in description.of_recipient}
 
@@ -175,7 +178,10 @@ class StepSender:
         return results[-1]
 
     async def post_mark(self, session: CustomSession, room: Room, mark: str) -> None:
-        """Send a text without waiting for its acknowledgement, while the session opens. Raises AttachError, LoginHeld and OwnFault."""
+        """Send a text without waiting for its acknowledgement, while the session opens.
+
+        Raises AttachError, LoginHeld and OwnFault.
+        """
         last = Submission(self._description.send, room, {"text": mark}, ack="")
         try:
             await self._send_copy(session, last, recipient_of(self._description, session), self._run)
@@ -394,7 +400,10 @@ def _require_taken(step: DescribedStep, values: Values) -> None:
 
 
 def _error_of_copies(errors: Sequence[DriverError], is_partly_sent: bool) -> DriverError:
-    """Return the error of a message of which these copies have failed. It is a refusal only if no copy may have been sent."""
+    """Return the error of a message of which these copies have failed.
+
+    It is a refusal only if no copy may have been sent.
+    """
     for error in errors:
         if not isinstance(error, SendRefused):
             return error

@@ -25,7 +25,10 @@ SIGNS = {
 
 
 async def is_event_stream(network: Network, request: httpx.Request) -> bool:
-    """Return whether a request is answered with Server-Sent Events. That answer has no end, so a handshake only times out."""
+    """Return whether a request is answered with Server-Sent Events.
+
+    That answer has no end, so a handshake only times out.
+    """
     try:
         async with network.transport() as transport:
             with trio.move_on_after(HEAD_S):

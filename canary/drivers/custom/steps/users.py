@@ -10,12 +10,18 @@ from canary.drivers.custom.templates import fill_text
 
 
 def short_name(canary: str) -> str:
-    """Return 9 lower-case letters and digits for a canary's name, the first one a letter. Accounts exist under it, so it must not change."""
+    """Return 9 lower-case letters and digits for a canary's name, the first one a letter.
+
+    Accounts exist under it, so it must not change.
+    """
     return "c" + b32encode(blake2b(canary.encode(), digest_size=5).digest()).decode().lower()
 
 
 class Users:
-    """Fills in `user`, or hands out the listed `accounts` in the order in which canaries need them. `secret` is the shard's."""
+    """Fills in `user`, or hands out the listed `accounts` in the order in which canaries need them.
+
+    `secret` is the shard's.
+    """
 
     def __init__(self, description: Description, secret: Secret) -> None:
         self._description = description
@@ -23,7 +29,10 @@ class Users:
         self._names: dict[str, str] = {}
 
     def name(self, canary: str) -> str:
-        """Return the user of a canary. Raises Unauthorized if no listed account is left, and canaries cannot share one."""
+        """Return the user of a canary.
+
+        Raises Unauthorized if no listed account is left, and canaries cannot share one.
+        """
         if canary not in self._names:
             self._names[canary] = self._next_name(canary)
         return self._names[canary]

@@ -12,7 +12,10 @@ SHARED, PAIRS = "shared", "pairs"
 
 
 def with_federation(capabilities: Capabilities, table: Table) -> Capabilities:
-    """Return the capabilities of the shard that `table` configures. Wrong combinations of keys are reported to `table`."""
+    """Return the capabilities of the shard that `table` configures.
+
+    Wrong combinations of keys are reported to `table`.
+    """
     has_nodes = table.has("nodes") and table.is_table("nodes")
     nodes: Sequence[str] = list(table.values["nodes"]) if has_nodes else ()
     has_pairs = table.values.get("rooms") == PAIRS

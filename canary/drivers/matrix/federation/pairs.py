@@ -1,8 +1,8 @@
 """A room for each pair of homeservers.
 
-In a room of three homeservers, the third can pass events on and so hide a broken pair. With `rooms = "pairs"` each channel is
-therefore a room for each pair of nodes, and a heartbeat is sent as one copy into each room of its sender's node. Canaries on that
-node get all copies, and count only the first.
+In a room of three homeservers, the third can pass events on and so hide a broken pair. With `rooms = "pairs"`
+each channel is therefore a room for each pair of nodes, and a heartbeat is sent as one copy into each room of
+its sender's node. Canaries on that node get all copies, and count only the first.
 """
 
 from typing import NamedTuple

@@ -1,6 +1,7 @@
 """Lets the agents of `[agent] peers` act as one: one message for each change of a failure, and common maintenance.
 
-Agents only read each other's `/api/status`. None is a leader, and an agent that gets no answer sends by itself.
+Agents only read each other's `/api/status`. None is a leader, and an agent that gets no answer sends by
+itself.
 
 link.py              `FleetLink`, which connects the parts below and keeps their state in the journal
 answers.py           the latest status of each peer, with its times on this agent's clock

@@ -68,7 +68,8 @@ class AbsenceWatch:
         return any(one.resolved_wall is None and is_same_agent(known, one.peer) for one in absences)
 
     def _is_due(self, subject: str, peer: Peer, now: float) -> bool:
-        # The silence may have begun in an earlier run. After a start of the whole fleet, the peer needs some time too.
+        # The silence may have begun in an earlier run. After a start of the whole fleet, the peer needs some
+        # time too.
         if peer.silent_since_at is None or now < self._started_at + GRACE_S:
             return False
         since_at = max(peer.silent_since_at, self._reached_at.get(subject, peer.silent_since_at))

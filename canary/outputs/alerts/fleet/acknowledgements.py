@@ -1,6 +1,7 @@
-"""Keeps the acknowledgements of `canary ack`. The command writes one to the journal, and each peer stores a copy.
+"""Keeps the acknowledgements of `canary ack`.
 
-So an acknowledgement outlasts a restart, and the agent to which it was given.
+The command writes one to the journal, and each peer stores a copy. So an acknowledgement outlasts a restart,
+and the agent to which it was given.
 """
 
 from collections.abc import Iterable, Sequence
@@ -18,7 +19,10 @@ KEPT_S = 86400.0
 
 
 class Acknowledgements:
-    """The acknowledgements of a fleet. One that has ended stays, so that it is not taken from a peer again."""
+    """The acknowledgements of a fleet.
+
+    One that has ended stays, so that it is not taken from a peer again.
+    """
 
     def __init__(self) -> None:
         self.known: dict[str, Acknowledgement] = {}
@@ -30,7 +34,10 @@ class Acknowledgements:
             self.known.setdefault(acknowledgement.id, acknowledgement)
 
     def of_agent_fault(self, ids: Sequence[str], since_wall: float) -> Acknowledgement | None:
-        """Return the newest acknowledgement since a fault of an agent began. The next fault has the same ids."""
+        """Return the newest acknowledgement since a fault of an agent began.
+
+        The next fault has the same ids.
+        """
         given = [
             one for one in self.known.values() if set(ids) & set(one.incidents) and one.at_wall >= since_wall
         ]
@@ -39,9 +46,10 @@ class Acknowledgements:
     def of_incident(
         self, records: Sequence[Incident], merged: Incident, now_wall: float
     ) -> Acknowledgement | None:
-        """Return the newest acknowledgement of an incident. It ends here if the incident is worse, or has another failure.
+        """Return the newest acknowledgement of an incident.
 
-        `records` are those of the single agents, and `merged` is all of them as one.
+        It ends here if the incident is worse, or has another failure. `records` are those of the single
+        agents, and `merged` is all of them as one.
         """
         given = [one for one in self.known.values() if any(map(one.is_about, records))]
         newest = max(given, key=lambda one: (one.at_wall, one.id), default=None)

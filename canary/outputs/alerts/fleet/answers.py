@@ -20,7 +20,9 @@ PART = "peers"
 """For the supervisor. After a bug, a peer counts as one that does not answer."""
 
 QUICK_S, QUICK_SILENT_S = 2.0, 1.0
-"""How long a message waits for the answer of a peer, and for that of one which has not answered the last request."""
+"""How long a message waits for the answer of a peer, and for that of one which has not answered the last
+request.
+"""
 
 GATHER_S = 0.01
 """The destinations that need answers within this time share one request to each peer."""
@@ -108,7 +110,10 @@ class PeerAnswers:
         return tuple(peer.known for peer in self._all)
 
     def resume(self, known: Iterable[PeerStatus], stored_wall: float) -> None:
-        """Continue with the `known` peers of an earlier run. The time since `stored_wall` does not count as silence."""
+        """Continue with the `known` peers of an earlier run.
+
+        The time since `stored_wall` does not count as silence.
+        """
         by_url = {one.url: one for one in known}
         for peer in self._all:
             peer.known = by_url.get(peer.known.url, peer.known)

@@ -63,7 +63,10 @@ DISK_S = 5.0
 """A disk that does not answer within this time is tried again later."""
 
 ENDED_MAX, ENDED_S = 5, 6 * 3600.0
-"""How many resolved incidents the status lists, and for how long. A peer that resolves later adds their figures to its own."""
+"""How many resolved incidents the status lists, and for how long.
+
+A peer that resolves later adds their figures to its own.
+"""
 
 AGENT_NOTE = "fleet.agent"
 
@@ -83,8 +86,8 @@ class _AgentNote(Struct, frozen=True):
 class FleetLink:
     """What an agent has in common with its peers. It works without peers too.
 
-    Call `load`, run `run` in the background, and pass the agent's events to `handlers()`. `carried` are the incidents that
-    an earlier run has left open. `say` gets a line when an acknowledgement begins or ends.
+    Call `load`, run `run` in the background, and pass the agent's events to `handlers()`. `carried` are the
+    incidents that an earlier run has left open. `say` gets a line when an acknowledgement begins or ends.
     """
 
     def __init__(
@@ -206,7 +209,10 @@ class FleetLink:
     def acknowledgement(
         self, about: Incident | Notification, records: Sequence[Incident] = (), shards: tuple[str, ...] = ()
     ) -> Acknowledgement | None:
-        """Return the newest acknowledgement of a fault of an agent, or of the incident that joins `records`. It may have ended."""
+        """Return the newest acknowledgement of a fault of an agent, or of the incident that joins `records`.
+
+        It may have ended.
+        """
         for status in self.answers.recent():
             self._acknowledgements.add((*status.acknowledgements, *status.agent_acknowledgements))
         if isinstance(about, Incident) and shards:
@@ -216,7 +222,8 @@ class FleetLink:
         return self._acknowledgements.of_agent_fault(self._fault_ids(about)[1:], about.since_wall)
 
     def _fault_ids(self, notice: Notification) -> tuple[str, ...]:
-        # The subject is for people. Each agent calls its own fault `blind`, and may know a peer by another address.
+        # The subject is for people. Each agent calls its own fault `blind`, and may know a peer by another
+        # address.
         agents = (notice.peer.id, notice.peer.url) if notice.peer else (self.answers.own_id,)
         return notice.subject, *(f"{notice.about}/{agent}" for agent in agents if agent)
 
@@ -226,7 +233,10 @@ class FleetLink:
         return covers([*own, *self._windows.copies_in_effect()], shards)
 
     def has_peer_maintenance(self, shards: Sequence[str]) -> bool:
-        """Return True if each of these shards has maintenance on a peer. The judge gets that some seconds later."""
+        """Return True if each of these shards has maintenance on a peer.
+
+        The judge gets that some seconds later.
+        """
         return covers(self._windows.copies_in_effect(), shards)
 
     # --- in the background ---

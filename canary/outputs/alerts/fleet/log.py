@@ -1,7 +1,8 @@
 """The log of notifications: what one address has last accepted about each failure, from which agent, and under which key.
 
-Each agent lists its log in its status, and takes newer records from the logs of its peers. Only an accepted message is listed.
-So a peer that dies, cannot reach the address, has other destinations or runs an earlier version takes no message away.
+Each agent lists its log in its status, and takes newer records from the logs of its peers. Only an accepted
+message is listed. So a peer that dies, cannot reach the address, has other destinations or runs an earlier
+version takes no message away.
 """
 
 from collections.abc import Collection, Iterator
@@ -24,11 +25,17 @@ from canary.outputs.status.agent_status import AgentStatus, AlertStatus
 from canary.outputs.status.coordination import LastMessage, MessageStatus, Thread
 
 ENDED_MAX, ENDED_S = 20, 7 * 86400.0
-"""How many ends are listed for each address, and for how long. An agent that was down finds there that it need not send one."""
+"""How many ends are listed for each address, and for how long.
+
+An agent that was down finds there that it need not send one.
+"""
 
 
 class NotificationLog:
-    """The records of one address, by this agent's subjects. They are part of `AlertMemory`, under the name `cursor`."""
+    """The records of one address, by this agent's subjects.
+
+    They are part of `AlertMemory`, under the name `cursor`.
+    """
 
     def __init__(self, link: FleetLink, receiver: Receiver, address: Secret, cursor: str) -> None:
         self._answers, self._receiver, self._address, self._cursor = link.answers, receiver, address, cursor
@@ -44,7 +51,10 @@ class NotificationLog:
         self._take_over_keys()
 
     def resume(self, notice: Notification) -> None:
-        """Continue a failure that an earlier run has sent. The oldest versions have stored no record of it."""
+        """Continue a failure that an earlier run has sent.
+
+        The oldest versions have stored no record of it.
+        """
         self.open.add(notice.subject)
         if notice.subject not in self.last:
             sent_wall = self._memory.subjects[notice.subject].sent_wall.get(self._cursor, notice.at_wall)
@@ -77,9 +87,10 @@ class NotificationLog:
             self.open.add(subject)
 
     def forget_ended(self, queued: Collection[str]) -> set[str]:
-        """Forget the subjects that are not queued, but for the latest ends. Return the incidents that still need an end.
+        """Forget the subjects that are not queued, but for the latest ends.
 
-        After a start on a full disk, such an incident is in no queue until the journal has its events.
+        Return the incidents that still need an end. After a start on a full disk, such an incident is in no
+        queue until the journal has its events.
         """
         oldest_wall = self._answers.wall() - ENDED_S
         recent = {name: last for name, last in self.last.items() if last.sent_wall > oldest_wall}
@@ -108,19 +119,28 @@ class NotificationLog:
     # --- keys ---
 
     def note_key(self, subject: str, key: str) -> None:
-        """Record that an alert with this key may be open. A request that got no answer may have opened it too."""
+        """Record that an alert with this key may be open.
+
+        A request that got no answer may have opened it too.
+        """
         if key and key not in self.open_keys.setdefault(subject, []):
             self.open_keys[subject].append(key)
 
     def inherit_keys(self, subject: str, incident: Incident) -> None:
-        """Note the keys under which peers have paged for this failure while they got no answer. They may have died since."""
+        """Note the keys under which peers have paged for this failure while they got no answer.
+
+        They may have died since.
+        """
         suffix = self._receiver.needs(self._address).common_suffix
         for other, key in listed_keys(self._answers.recent(for_s=ENDED_S), self._name, suffix):
             if are_one_incident(incident, other):
                 self.note_key(subject, key)
 
     def key_for_page(self, notice: Notification, same_cause: SameCause) -> str:
-        """Return a key that no open alert of another failure has. A service wakes no one for a key that is open."""
+        """Return a key that no open alert of another failure has.
+
+        A service wakes no one for a key that is open.
+        """
         last, suffix = self.last.get(notice.subject), self._receiver.needs(self._address).common_suffix
         listed = list(listed_keys(self._answers.recent(for_s=ENDED_S), self._name, suffix))
         same = [one for status, other in same_cause for one in status.incidents if one.id == other.id]
@@ -150,7 +170,10 @@ class NotificationLog:
         )
 
     def is_key_in_use(self, key: str) -> bool:
-        """Return True if an incident with this key is open here or at a peer. That agent will end the alert."""
+        """Return True if an incident with this key is open here or at a peer.
+
+        That agent will end the alert.
+        """
         suffix = self._receiver.needs(self._address).common_suffix
         own = [last.key for name, last in self.last.items() if name in self.open and not last.is_over]
         of_peers = [one for _, one in listed_keys(self._answers.recent(), self._name, suffix)]
@@ -188,7 +211,8 @@ class NotificationLog:
     def threads_apart_from(self, notice: Notification) -> set[Thread]:
         """Return the threads of the failures that this agent has separated from that of `notice`.
 
-        These are all that are open and, for a ticket, each page: a ticket that outlasts a page must not keep it open.
+        These are all that are open and, for a ticket, each page: a ticket that outlasts a page must not keep
+        it open.
         """
         return {
             last.thread

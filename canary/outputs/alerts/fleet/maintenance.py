@@ -1,7 +1,8 @@
 """Keeps the maintenance windows of the whole fleet in the journal of each agent.
 
-An agent lists all windows that it has stored: planned ones, copies, and those that have ended. It copies a window that it lacks,
-and ends one that any peer lists as ended. So an agent that was down during `canary maintenance end` does not bring it back.
+An agent lists all windows that it has stored: planned ones, copies, and those that have ended. It copies a
+window that it lacks, and ends one that any peer lists as ended. So an agent that was down during
+`canary maintenance end` does not bring it back.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,7 +32,10 @@ class FleetMaintenance:
         self.stored: dict[str, MaintenanceWindow] = {}
         """By id, the latest first. A window that recurs is included while it is in effect."""
         self.own_name = ""
-        """Copies with this `peer` are not taken back. Empty with a new journal, which has lost their originals."""
+        """Copies with this `peer` are not taken back.
+
+        Empty with a new journal, which has lost their originals.
+        """
         self._known_at: dict[str, float] = {}
 
     def load(self, journal: Follower, now_wall: float) -> None:
@@ -107,7 +111,8 @@ def _windows_of(peer: Peer) -> Iterator[tuple[MaintenanceWindow, bool]]:
 
 
 def _is_among(window: MaintenanceWindow, others: Sequence[MaintenanceWindow]) -> bool:
-    # Times differ with the clocks. The copy of a window for all shards of an agent with `--shard` names these shards.
+    # Times differ with the clocks. The copy of a window for all shards of an agent with `--shard` names these
+    # shards.
     return any(
         other.id.partition("@")[0] == window.id.partition("@")[0]
         and one_line(other.why[:WHY_MAX]) == one_line(window.why[:WHY_MAX])

@@ -1,8 +1,9 @@
 """Decides which agent sends the message that is due at one address, so that it arrives once from the fleet.
 
-An agent that finds a message due marks it in its status, asks its peers, and compares again with the newest record in any log.
-If `a` and `b` find each other's mark, `b` removes its own because its id is higher. `a` sends, and `b` finds that in the log of `a`.
-No clocks are compared, and a mark delays the others for TURN_S at most.
+An agent that finds a message due marks it in its status, asks its peers, and compares again with the newest
+record in any log. If `a` and `b` find each other's mark, `b` removes its own because its id is higher. `a`
+sends, and `b` finds that in the log of `a`. No clocks are compared, and a mark delays the others for TURN_S
+at most.
 """
 
 from collections.abc import Awaitable, Callable
@@ -57,7 +58,10 @@ RENEW_S = 300.0
 """How often an alert with a common key is triggered again."""
 
 STAMP_STEP_S = 0.001
-"""The least difference between the timestamps of two messages about one failure. Their ids are made from them."""
+"""The least difference between the timestamps of two messages about one failure.
+
+Their ids are made from them.
+"""
 
 STAGES: dict[Message, Stage | None] = {
     Message.NOTHING: None,
@@ -172,7 +176,10 @@ class SharedMessages:
         return view.last.key if view.last else alert_key(view.notice.thread)
 
     async def _end_other_alerts(self, due: DueNotification, deliver: Deliver) -> AttemptResult | None:
-        """End the alerts that a further page, or the page of a peer, has replaced. Return the result of a failed attempt."""
+        """End the alerts that a further page, or the page of a peer, has replaced.
+
+        Return the result of a failed attempt.
+        """
         last = self._last.get(due.notice.subject)
         if last is None and not due.notice.over:
             return None

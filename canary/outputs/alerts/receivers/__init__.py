@@ -1,4 +1,7 @@
-"""The kinds of destination that receive alerts. A new kind is one file in this folder and one row in `RECEIVERS`."""
+"""The kinds of destination that receive alerts.
+
+A new kind is one file in this folder and one row in `RECEIVERS`.
+"""
 
 from canary.outputs.alerts.receiver import Receiver
 from canary.outputs.alerts.receivers import alertmanager, apprise, heartbeat, mail, pagerduty, slack, webhook

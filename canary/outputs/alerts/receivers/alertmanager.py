@@ -29,7 +29,10 @@ Prometheus does the same (`resolvedRetention` in its `rules/alerting.go`).
 """
 
 REPLACING_S = 10.0
-"""One of several agents posts a replaced alert as open for this time. That gives it its last text, and ends it for no other agent."""
+"""One of several agents posts a replaced alert as open for this time.
+
+That gives it its last text, and ends it for no other agent.
+"""
 
 ANSWER_BYTES_MAX = 4 * 2**20
 """Longest list of open alerts that is read."""
@@ -126,7 +129,10 @@ def alertmanager_request(
     due: DueNotification,
     may_end: Callable[[Mapping[str, str]], bool] = _anything,
 ) -> HttpRequest:
-    """Return the request that sends a notification to the Alertmanager at `url`. `may_end` is as in `alertmanager_body`."""
+    """Return the request that sends a notification to the Alertmanager at `url`.
+
+    `may_end` is as in `alertmanager_body`.
+    """
     body = alertmanager_body(
         due.notice,
         due.before,
@@ -187,16 +193,20 @@ def alertmanager_body(
     """Return the JSON body of `POST /api/v2/alerts`: a list of alerts.
 
     Args:
-        previous: the previous notification about the same failure, or None. An alert that was in it and is not in `notice` ends
+        previous: the previous notification about the same failure, or None. An alert that was in it and is
+        not in `notice` ends
             when the new state began.
         holds_s: an alert ends after this time, unless it is sent again.
         labels: labels that all alerts get.
-        beside: notifications about other failures that are not over. An alert that is in one of them is not ended: two
-            incidents of one kind on one shard have the same labels, so their common alert ends with the last of them.
-        may_end: is called with the labels of each alert that has ended. If it returns False, the alert is left out.
-        severities: the values of the label `severity` in place of `page` and `ticket`.
+        beside: notifications about other failures that are not over. An alert that is in one of them is not
+        ended: two
+            incidents of one kind on one shard have the same labels, so their common alert ends with the last
+            of them.
+        may_end: is called with the labels of each alert that has ended. If it returns False, the alert is
+        left out. severities: the values of the label `severity` in place of `page` and `ticket`.
     """
-    # If the clock was set back since the end, `resolved_wall` is in the future and would keep the alert open until then.
+    # If the clock was set back since the end, `resolved_wall` is in the future and would keep the alert open
+    # until then.
     end_wall = now_wall + holds_s if notice.resolved_wall is None else min(notice.resolved_wall, now_wall)
     current = _labels(notice)
     states = [(own, notice, end_wall) for own in current]
@@ -211,7 +221,8 @@ def alertmanager_body(
         still = next((other for other in others if own in _labels(other)), None)
         if until_wall <= now_wall and still is not None:
             about, until_wall = still, now_wall + holds_s
-        # `function` is not among OWN_LABELS, because configurations may have had such a label before canary did.
+        # `function` is not among OWN_LABELS, because configurations may have had such a label before canary
+        # did.
         function = {"function": own["function"]} if "function" in own else {}
         severity = {"severity": (severities or {}).get(own["severity"], own["severity"])}
         alert = _alert(about, own | severity | dict(labels or {}) | function, until_wall)

@@ -1,7 +1,7 @@
 """Sends text through Apprise (https://github.com/caronc/apprise) to Teams, Google Chat, Discord, Telegram, ntfy and others.
 
-Each URL, and each recipient in a URL, is an address with a queue of its own. So one that refuses neither delays nor repeats
-what the others get. Apprise is an optional extra, so it is imported on use.
+Each URL, and each recipient in a URL, is an address with a queue of its own. So one that refuses neither
+delays nor repeats what the others get. Apprise is an optional extra, so it is imported on use.
 """
 
 import re
@@ -53,9 +53,9 @@ OWN_ACTIONS = re.compile(r"[?&](action=(?!map\b)|:)", re.IGNORECASE)
 """Matches a URL that chooses what each type of message does. An end may then open an alert."""
 
 TYPES = {"opened": "failure", "updated": "info", "reminder": "info", "resolved": "success"}
-"""Stage -> Apprise's type of message. Chats show it as a colour; Opsgenie opens an alert, adds a note, or closes it.
+"""Stage -> Apprise's type of message.
 
-A ticket opens as a `warning`.
+Chats show it as a colour; Opsgenie opens an alert, adds a note, or closes it. A ticket opens as a `warning`.
 """
 
 
@@ -82,7 +82,10 @@ class Apprise(Receiver):
     keys: ClassVar = {
         **secret_keys("url", "one or more URLs of Apprise, such as `ntfys://HOST/TOPIC`"),
         **REPEAT_KEY,
-        "tickets": "`false` leaves out tickets and warnings, for a service that wakes a person for every alert. Default: `true`.",
+        "tickets": (
+            "`false` leaves out tickets and warnings, for a service that wakes a person for every alert. "
+            "Default: `true`."
+        ),
     }
 
     def __init__(self, destination: Destination, around: Surroundings) -> None:
@@ -154,7 +157,8 @@ class Apprise(Receiver):
     def _targets_of(self, address: Secret) -> list[AppriseTarget]:
         """Return the targets that an address has now. It has one, unless the file of the URLs has changed.
 
-        New targets replace the removed ones in their order, and the last address also gets those that are left over.
+        New targets replace the removed ones in their order, and the last address also gets those that are
+        left over.
         """
         present = targets_in(self.destination.urls[0].reveal())
         added = [target for target in present if target not in self._first_targets.values()]

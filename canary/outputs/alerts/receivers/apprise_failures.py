@@ -1,4 +1,7 @@
-"""Finds out why Apprise could not send a message. Its log and its errors may contain the URL, so neither is quoted."""
+"""Finds out why Apprise could not send a message.
+
+Its log and its errors may contain the URL, so neither is quoted.
+"""
 
 import os
 import re

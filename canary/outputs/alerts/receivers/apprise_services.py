@@ -20,8 +20,8 @@ NO_PAGERDUTY = 'use `kind = "pagerduty"` for PagerDuty, which keeps one alert fo
 DEFAULTS = {"overflow": "truncate", "cto": "10", "rto": "30"}
 """Parameters for a URL that lacks them.
 
-A service refuses a text that is too long in every attempt. Apprise's own timeouts are 4 s, for the connection (`cto`) and for
-the answer (`rto`), after which a slow service would get the message again.
+A service refuses a text that is too long in every attempt. Apprise's own timeouts are 4 s, for the connection
+(`cto`) and for the answer (`rto`), after which a slow service would get the message again.
 """
 
 BY_ALIAS = ("opsgenie", "jira")
@@ -90,7 +90,10 @@ def if_unchanged() -> suppress:
 
 
 def urls_in(text: str) -> list[str]:
-    """Return the URLs in a text, at least one. White space, commas or semicolons separate them, and `#` begins a comment line."""
+    """Return the URLs in a text, at least one.
+
+    White space, commas or semicolons separate them, and `#` begins a comment line.
+    """
     urls: list[str] = []
     for word in re.sub(r"(?m)^\s*#.*", "", text).split():
         first, *others = re.split(r"([,;]+)(?=\w+://)", word.strip(",;"))
@@ -121,14 +124,18 @@ def _targets_of(url: str) -> list[AppriseTarget]:
         part_services = [service_for(part) for part in parts]
     except UnusableUrl:
         return [whole]
-    # The length of a service is its number of requests. Some send one for all recipients, or read other settings from the path.
+    # The length of a service is its number of requests. Some send one for all recipients, or read other
+    # settings from the path.
     has_same_requests = sum(len(part) for part in part_services) == len(service)
     has_same_account = all(part.url_identifier == service.url_identifier for part in part_services)
     return parts if has_same_requests and has_same_account else [whole]
 
 
 def service_for(target: AppriseTarget, alert_id: str = "canary", is_mild: bool = False) -> "NotifyBase":
-    """Return the service that sends to a target. One that keeps alerts uses `alert_id`. Raises UnusableUrl."""
+    """Return the service that sends to a target.
+
+    One that keeps alerts uses `alert_id`. Raises UnusableUrl.
+    """
     url, scheme = target.url, target.scheme
     if scheme == "pagerduty":
         raise UnusableUrl(NO_PAGERDUTY)
@@ -218,8 +225,8 @@ def _instantiate(settings: dict[str, Any]) -> "NotifyBase | None":
 def _address_by_alias(service: Any, scheme: str) -> None:
     """Make a service of Opsgenie or Jira find an open alert by its alias.
 
-    Apprise uses the id of the request that created the alert, which is not the alert's. The service confirms such a call
-    before it looks for the alert, so the alert would stay open without an error.
+    Apprise uses the id of the request that created the alert, which is not the alert's. The service confirms
+    such a call before it looks for the alert, so the alert would stay open without an error.
     """
     import requests
 

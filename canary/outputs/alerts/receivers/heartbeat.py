@@ -1,7 +1,7 @@
 """Requests a URL at an interval while the agent judges its shards, so that another service notices a dead agent.
 
-Such services alert when the requests stop, for example healthchecks.io: https://healthchecks.io/docs/http_api/. The URL is
-not requested while the agent is blind.
+Such services alert when the requests stop, for example healthchecks.io:
+https://healthchecks.io/docs/http_api/. The URL is not requested while the agent is blind.
 """
 
 import re
@@ -42,7 +42,8 @@ class HeartbeatUrl(Receiver):
     keys: ClassVar = {
         **url_keys("The URL to request."),
         "interval": 'The interval between two requests. Default: `"1m"`.',
-        "fail": "What is added to the path to report that the agent is blind. healthchecks.io documents `/fail`. "
+        "fail": "What is added to the path to report that the agent is blind. "
+        "healthchecks.io documents `/fail`. "
         "Without it, nothing is requested while the agent is blind.",
     }
     events = ACTIVITY
@@ -99,7 +100,8 @@ class AgentActivity:
     def is_judging(self, now: float, within_s: float) -> bool:
         """Return True if the agent has recorded the result of a heartbeat or a session in the last `within_s` seconds.
 
-        False while the agent is blind, or if it has stalled in the last ten seconds. `now` is on trio's clock.
+        False while the agent is blind, or if it has stalled in the last ten seconds. `now` is on trio's
+        clock.
         """
         return not self.is_blind and now <= self._judged_at + within_s and now >= self._stalled_at + CALM_S
 
@@ -114,7 +116,8 @@ def heartbeat_request(destination: Destination, suffix: str = "") -> HttpRequest
 
 
 def _refusal(body: bytes) -> str:
-    # The hosted healthchecks.io answers a request that it ignores with 200 and `OK (not found)` or `OK (rate limited)`.
+    # The hosted healthchecks.io answers a request that it ignores with 200 and `OK (not found)` or
+    # `OK (rate limited)`.
     ignored = re.fullmatch(rb"\s*(OK \([A-Za-z ]{1,40}\))\s*", body)
     if ignored:
         return f'the service ignores the request: "{ignored[1].decode()}"'
@@ -128,10 +131,11 @@ async def keep_requesting(
     random: Random,
     say: Callable[[str], None],
 ) -> None:
-    """Request the destination's URL at its interval until cancelled. The service raises an alarm when the requests stop.
+    """Request the destination's URL at its interval until cancelled.
 
-    While `activity` shows that the agent does not judge, the URL for failures is requested, if there is one. A request that
-    fails is repeated after a short random pause. `say` gets messages for the operator.
+    The service raises an alarm when the requests stop. While `activity` shows that the agent does not judge,
+    the URL for failures is requested, if there is one. A request that fails is repeated after a short random
+    pause. `say` gets messages for the operator.
     """
     retries = Retries(destination.name, random, say)
     interval_s = destination.interval_s

@@ -34,15 +34,19 @@ COMMAND_S = 15.0
 ACCEPTANCE_S = 60.0
 """Timeout for the answer to the whole message.
 
-It is longer because the server may have accepted the message when the client gives up, which then sends it twice. RFC 5321
-recommends ten minutes (4.5.3.2.6), but a page cannot wait for so long. A repeated message has the same Message-ID.
+It is longer because the server may have accepted the message when the client gives up, which then sends it
+twice. RFC 5321 recommends ten minutes (4.5.3.2.6), but a page cannot wait for so long. A repeated message has
+the same Message-ID.
 """
 
 MAIL_S = 120.0
 """Time limit of one attempt, for a server that answers slowly enough to exceed no timeout."""
 
 REFUSED_PAUSE_S = 600.0
-"""Pause after the server refused sender or recipient for good. Until then the operator may have corrected it."""
+"""Pause after the server refused sender or recipient for good.
+
+Until then the operator may have corrected it.
+"""
 
 MAIL_ADDRESS = re.compile(r"[!-?A-~]+@[A-Za-z0-9.-]+")
 """An email address of ASCII characters, without a name beside it."""
@@ -58,7 +62,10 @@ REASON_MAX = 300
 """How many characters of the server's reason are quoted."""
 
 ANSWERS_BYTES_MAX = 64 * 1024
-"""The most that is read from a server for one message. All its answers together usually have less than 1 kB."""
+"""The most that is read from a server for one message.
+
+All its answers together usually have less than 1 kB.
+"""
 
 
 class _WrongPassword(AttemptResult):
@@ -77,7 +84,8 @@ class Mail(Receiver):
     about = "Canary sends alerts by email, through an SMTP server."
     keys: ClassVar = {
         "server": "The mail server, as `host:port`.",
-        "tls": "How the connection is encrypted: after STARTTLS (`starttls`, the default), from the beginning (`tls`, the "
+        "tls": "How the connection is encrypted: after STARTTLS (`starttls`, the default), "
+        "from the beginning (`tls`, the "
         "default for port 465), or not at all (`none`).",
         "sender": "The address from which email is sent, with or without a name: `Canary <canary@example.com>`.",
         "to": "The list of addresses that get email, with or without names. Each gets a message of its own.",
@@ -137,8 +145,8 @@ class Mail(Receiver):
         return f"{self.destination.server} {_mailbox(address.reveal()).address.lower()}"
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        # Servers lock an account after a few wrong passwords. So a password in doubt is tried for one recipient at a
-        # time, and a refused one only after a long pause. Another password is tried at once.
+        # Servers lock an account after a few wrong passwords. So a password in doubt is tried for one
+        # recipient at a time, and a refused one only after a long pause. Another password is tried at once.
         password = self.destination.secret.reveal() if self.destination.secret else ""
         if password == self._accepted:
             return await self._send_unless_refused(address, due, password)
@@ -174,8 +182,8 @@ async def send_mail(
 ) -> AttemptResult:
     """Send a notification by email to one address, and return whether the mail server accepted it.
 
-    `command_s` is the timeout for the connection, and for each answer before the message is sent. After MAIL_S seconds in
-    all, the result is "retry".
+    `command_s` is the timeout for the connection, and for each answer before the message is sent. After
+    MAIL_S seconds in all, the result is "retry".
     """
     return await attempt_in_thread(partial(_send, destination, address.reveal(), due, command_s), MAIL_S)
 
@@ -183,7 +191,8 @@ async def send_mail(
 def mail_of(notice: Notification, stage: Stage, sender: str, recipient: str) -> EmailMessage:
     """Return a notification as an email message.
 
-    All messages about one failure have the same `References`. Gmail still shows no thread, because their subjects differ.
+    All messages about one failure have the same `References`. Gmail still shows no thread, because their
+    subjects differ.
     """
     headline = headline_of(notice, stage)
     _, _, domain = _mailbox(sender).address.rpartition("@")
@@ -232,7 +241,7 @@ def _digest(name: str) -> str:
     return blake2b(name.encode(), digest_size=16).hexdigest()
 
 
-# --- in the thread -------------------------------------------------------------------------------------------------
+# --- in the thread ------------------------------------------------------------------------------------------
 
 
 class _LimitedAnswers:

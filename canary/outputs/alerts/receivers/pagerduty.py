@@ -26,14 +26,17 @@ SUMMARY_MAX = 1024
 MEANINGS = {400: "PagerDuty rejects the event; check the routing key"}
 """What PagerDuty means by an HTTP status.
 
-Its documentation advises against repeating an event after a 400. But it also answers an unknown routing key in this way,
-so the event is tried again with the key that is valid then.
+Its documentation advises against repeating an event after a 400. But it also answers an unknown routing key
+in this way, so the event is tried again with the key that is valid then.
 """
 
 assert TEXT_MAX <= SUMMARY_MAX
 
 PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
-"""Source, also of the severities: https://developer.pagerduty.com/docs/send-alert-event. Accounts in Europe have another host."""
+"""Source, also of the severities: https://developer.pagerduty.com/docs/send-alert-event.
+
+Accounts in Europe have another host.
+"""
 
 ALERTS_PATH, CHANGES_PATH = "/v2/enqueue", "/v2/change/enqueue"
 
@@ -56,7 +59,8 @@ class PagerDuty(Receiver):
         return Destination(table.key, "pagerduty", (Secret(url),), key, severity=severity)
 
     def needs(self, address: Secret) -> ReceiverNeeds:
-        # The status shows the keys. A routing key has 32 random characters, which so short a digest does not reveal.
+        # The status shows the keys. A routing key has 32 random characters, which so short a digest does not
+        # reveal.
         digest = blake2b(self._routing_key().encode(), digest_size=4).hexdigest()
         return ReceiverNeeds(
             keys=True,
@@ -112,7 +116,8 @@ def pagerduty_request(destination: Destination, url: Secret, due: DueNotificatio
 def pagerduty_event(notice: Notification, severity: str, key: str = "") -> dict[str, Any]:
     """Return a notification in the format of PagerDuty's Events API, without the routing key.
 
-    A wrong clock always has the severity `warning`, and a ticket at most that. By default `key` follows from the thread.
+    A wrong clock always has the severity `warning`, and a ticket at most that. By default `key` follows from
+    the thread.
     """
     key = key or alert_key(notice.thread)
     if notice.over:

@@ -18,7 +18,8 @@ from canary.outputs.text import one_line
 FINAL: dict[int, Status] = {400: "refused", 410: "gone"}
 """HTTP statuses after which nothing is retried: Slack cannot use the message, or its channel is archived.
 
-All others can change: a proxy may give a 404 while it is restarted, and a webhook that was renewed gets a new URL.
+All others can change: a proxy may give a 404 while it is restarted, and a webhook that was renewed gets a new
+URL.
 """
 
 MEANINGS = {

@@ -26,7 +26,10 @@ from canary.outputs.briefing.advice import Advice
 from canary.outputs.briefing.rows import BriefingRow
 
 FINAL: dict[int, Status] = {410: "gone"}
-"""HTTP statuses after which nothing is retried. The specification ("Delivery success and failure") has only this one."""
+"""HTTP statuses after which nothing is retried.
+
+The specification ("Delivery success and failure") has only this one.
+"""
 
 SIGNATURE_HEADERS = ("webhook-id", "webhook-timestamp", "webhook-signature")
 
@@ -34,7 +37,9 @@ SIGNING_BYTES_MIN = 24
 """The minimum length of a webhook's signing key, from the Standard Webhooks specification."""
 
 SIGNING_KEYS_MAX = 2
-"""The maximum number of signing keys at a time: a new one, and the old one until every receiver has the new one."""
+"""The maximum number of signing keys at a time: a new one, and the old one until every receiver has the new
+one.
+"""
 
 
 class Webhook(Receiver):
@@ -68,8 +73,8 @@ class Webhook(Receiver):
 
 
 def _signing_key(text: str) -> str:
-    # One or two keys of the Standard Webhooks specification, on lines of their own: base64, with or without the prefix `whsec_` and the
-    # padding.
+    # One or two keys of the Standard Webhooks specification, on lines of their own: base64, with or without
+    # the prefix `whsec_` and the padding.
     keys = text.split()
     if len(keys) > SIGNING_KEYS_MAX:
         raise ValueError(
@@ -115,19 +120,28 @@ class WebhookData(Struct):
     agent: Annotated[
         str,
         Meta(
-            description="The regions of the agent that sent the first message about the subject, separated by commas. With `subject`, it is the same in all messages about one failure."
+            description=(
+                "The regions of the agent that sent the first message about the subject, "
+                "separated by commas. With `subject`, it is the same in all messages about one failure."
+            )
         ),
     ]
     subject: Annotated[
         str,
         Meta(
-            description="The id of the incident, which is the same in all messages about it and unique for an agent; `blind` or `clock`; a name for an agent that does not answer; or the id of a test."
+            description=(
+                "The id of the incident, which is the same in all messages about it and unique for an "
+                "agent; `blind` or `clock`; a name for an agent that does not answer; or the id of a test."
+            )
         ),
     ]
     kind: Annotated[
         str,
         Meta(
-            description="The gravest kind of failure of the incident, such as `undelivered`; otherwise `blind`, `clock`, `agent` or `test`."
+            description=(
+                "The gravest kind of failure of the incident, such as `undelivered`; otherwise `blind`, "
+                "`clock`, `agent` or `test`."
+            )
         ),
     ]
     also: Annotated[
@@ -146,7 +160,10 @@ class WebhookData(Struct):
     reach: Annotated[
         float | None,
         Meta(
-            description="Share of the messages since the onset that arrived in time; null if the failure is not about arrival."
+            description=(
+                "Share of the messages since the onset that arrived in time; "
+                "null if the failure is not about arrival."
+            )
         ),
     ]
     onset: Annotated[str, Meta(description="When it began, RFC 3339 in UTC.")]
@@ -227,7 +244,12 @@ class WebhookMessage(Struct):
             "clock.resolved", "test", "incident.reminder", "blind.reminder", "clock.reminder", "agent.opened",
             "agent.reminder", "agent.resolved"
         ],
-        Meta(description="`blind` means that a problem of the agent itself keeps it from judging, `clock` that the clock of its machine is wrong by seconds, `agent` that another agent does not answer. `incident.opened` is sent again if the incident pages again. A `reminder` is sent only with `repeat`."),
+        Meta(description=(
+"`blind` means that a problem of the agent itself keeps it from judging, `clock` that the clock "
+"of its machine is wrong by seconds, `agent` that another agent does not answer. "
+"`incident.opened` is sent again if the incident pages again. "
+"A `reminder` is sent only with `repeat`."
+)),
     ]  # fmt: skip
     timestamp: Annotated[
         str, Meta(description="When this state began or this reminder was due, RFC 3339 in UTC.")

@@ -1,4 +1,6 @@
-"""The course of an incident through the whole judge: its shares, its recovery, a relapse, its duration, and a second page."""
+"""The course of an incident through the whole judge: its shares, its recovery, a relapse, its duration, and a
+second page.
+"""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -53,7 +55,10 @@ def recoveries(changes: list[IncidentChanged]) -> int:
 def with_deploys(
     deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float
 ) -> list[IncidentChanged]:
-    """Play these faults. `deploys` has the times at which each node gets a build; before the first it runs v1."""
+    """Play these faults.
+
+    `deploys` has the times at which each node gets a build; before the first it runs v1.
+    """
     fleet = ProbedFleet(PLAN, any_of(*faults))
     put = fleet.put
 

@@ -1,4 +1,6 @@
-"""Agents that write to one Slack channel or to PagerDuty, and read each other's status, in virtual time and without journals."""
+"""Agents that write to one Slack channel or to PagerDuty, and read each other's status, in virtual time and
+without journals.
+"""
 
 import json
 from collections.abc import AsyncIterator

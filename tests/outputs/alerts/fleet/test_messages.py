@@ -165,7 +165,7 @@ async def test_two_faults_and_a_later_one_each_have_their_own_messages(autojump_
     assert world.words() == ["PAGE", "PAGE", "RESOLVED", "PAGE"]
 
 
-# --- the course of an incident ---------------------------------------------------------------------------------------
+# --- the course of an incident ------------------------------------------------------------------------------
 
 
 async def test_a_slow_growth_is_one_update_and_small_changes_are_none(autojump_clock):
@@ -338,7 +338,7 @@ async def test_maintenance_that_a_peer_has_just_started_holds_the_page_back(auto
     assert world.words() == (["PAGE"] if outlasts else [])
 
 
-# --- an agent that does not answer -----------------------------------------------------------------------------------
+# --- an agent that does not answer --------------------------------------------------------------------------
 
 
 async def test_a_dead_agent_is_one_alert_which_ends_when_it_is_back_and_opens_when_it_dies_again(

@@ -42,7 +42,9 @@ PAGERS = {
     "splunk": ("route@{}", '"RECOVERY"', '"WARNING"'),
     "squadcast": ("{}", '"status": "resolve"', '"P5"'),
 }
-"""Apprise's scheme -> the rest of its URL, what a request has that closes an alert, and one that wakes no one."""
+"""Apprise's scheme -> the rest of its URL, what a request has that closes an alert, and one that wakes no
+one.
+"""
 NOTES = ("/notes?", '"message_type": "INFO"')
 
 WORSE = replace(incident(), escalations=1)
@@ -59,7 +61,10 @@ WORDS = ["PAGE", "PAGE", "RECOVERING", "UPDATE", "RECOVERING", "RESOLVED"]
 
 @pytest.fixture
 def by_apprise(monkeypatch) -> dict[str, list[str]]:
-    """The requests of the real Apprise, by scheme. Most services have a fixed host, so they end at the transport."""
+    """The requests of the real Apprise, by scheme.
+
+    Most services have a fixed host, so they end at the transport.
+    """
     sent = defaultdict(list)
 
     def send(_, request, **__):
@@ -92,7 +97,10 @@ async def play(path, clock, destinations, states) -> None:
 
 
 def outcome(events) -> tuple[int, set]:
-    """Return how often a service wakes a person, and what stays open. Each event is a key, and whether it closes."""
+    """Return how often a service wakes a person, and what stays open.
+
+    Each event is a key, and whether it closes.
+    """
     woken, open_keys = 0, set()
     for key, closes in events:
         woken += not closes and key not in open_keys

@@ -1,4 +1,6 @@
-"""Email about incidents, with a real SMTP server: its text, and that no message is lost by refusals and outages."""
+"""Email about incidents, with a real SMTP server: its text, and that no message is lost by refusals and
+outages.
+"""
 
 import smtplib
 import time
@@ -314,7 +316,7 @@ async def test_a_password_is_sent_only_to_a_server_with_a_trusted_certificate(mo
         assert len(mailbox.messages) == 1
 
 
-# --- one attempt -----------------------------------------------------------------------------------------------------
+# --- one attempt --------------------------------------------------------------------------------------------
 
 
 async def sent(to: Destination, **options: float) -> AttemptResult:

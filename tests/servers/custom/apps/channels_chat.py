@@ -1,4 +1,5 @@
-"""One node of a chat on Django Channels: the room is in the address, and there is no acknowledgement and no history.
+"""One node of a chat on Django Channels: the room is in the address, and there is no acknowledgement and no
+history.
 
 CHAT_SECRET=... HOST=... REDIS_URL=... daphne -b HOST -p PORT channels_chat:application
 """
@@ -26,8 +27,9 @@ django.setup()
 
 class Layer(RedisChannelLayer):
     async def receive(self, channel):
-        # One consumer reads for all of its process. If it is cancelled just after Redis has given it a message, because its client
-        # leaves, all lose that message (channels-redis 4.3.0). The tests need a healthy chat.
+        # One consumer reads for all of its process. If it is cancelled just after Redis has given it a
+        # message, because its client leaves, all lose that message (channels-redis 4.3.0). The tests need a
+        # healthy chat.
         return await asyncio.shield(super().receive(channel))
 
 
