@@ -380,12 +380,15 @@ def spot_check(
         replace(shard, channel_count=min(2, shard.channel_count)) if only else shard for shard in checked
     ]
     checked = [_checked_shard(shard, config, regions) for shard in checked]
-    timings = {shard.name: config.heartbeat.of(shard.name) for shard in checked}
-    if any(shard.channel_count > 2 for shard in checked):
-        quick_s = max(map(_shortest_period_s, checked))
-        timings = {name: replace(one, period_s=min(one.period_s, quick_s)) for name, one in timings.items()}
+    timings = {shard.name: _checked_timing(config.heartbeat.of(shard.name), shard) for shard in checked}
     heartbeat = replace(_with_timings(config.heartbeat, timings), audit_each=1)
     return replace(config, heartbeat=heartbeat, shards=tuple(checked))
+
+
+def _checked_timing(timing: Heartbeats, shard: Shard) -> Heartbeats:
+    if shard.channel_count <= 2:
+        return timing
+    return replace(timing, period_s=min(timing.period_s, _shortest_period_s(shard)))
 
 
 def _with_timings(heartbeat: Heartbeats, timings: Mapping[str, Heartbeats]) -> Heartbeats:

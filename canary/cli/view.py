@@ -54,7 +54,8 @@ def view_of(
     command = trace_command(journal)
     if as_json:
         return partial(_keep_showing, partial(run_lines, write=write, as_json=True, wall_offset_s=offset_s))
-    make_log = LogBuilder if is_verbose else partial(BriefLog, restart_s=plan.config.detection.session_down_s)
+    restart_s = {one.name: plan.config.session_down_s(one.shard) for one in (*plan.canaries, *plan.reserve)}
+    make_log = LogBuilder if is_verbose else partial(BriefLog, restart_s=restart_s)
     log = make_log(offset_s, trace_view, command, lambda: collector.accepts, alert_id=ids.of)
     text_of: Callable[[LogEntry], str] = partial(short_lines, width=shutil.get_terminal_size().columns)
     if not sys.stdout.isatty():

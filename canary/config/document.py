@@ -100,6 +100,9 @@ JOURNAL_MONTHS_MAX = 24
 CHANNEL_CHARS = 64
 """The maximum length of the id of a channel in a chat."""
 
+DNS_SESSION_DOWN_S = 40.0
+"""CoreDNS may list a stopped pod for 30 s, and its canary cannot know that it was retired until then."""
+
 NODES_MAX = 100
 
 LISTED_NODES_MAX = 500
@@ -213,10 +216,13 @@ def _config(top: "Table", receivers: Receivers | None) -> Config:
     tables = list(top.tables("shards"))
     timings = [read_timing(table) for table in tables]
     shards = tuple(_shard(table, probes, regions) for table in tables)
+    detection = top.section("detection")
+    if not detection.has("session_down"):
+        shards = tuple(map(_with_time_for_dns, shards))
     config = Config(
         fleet=top.name("fleet", DEFAULT_FLEET),
         heartbeat=_heartbeats(top.section("heartbeat"), shards, timings),
-        detection=_detection(top.section("detection"), shards),
+        detection=_detection(detection),
         traces=_traces(top.section("traces")),
         shards=shards,
         regions=regions,
@@ -266,10 +272,13 @@ def _heartbeats(table: "Table", shards: Collection[Shard], timings: Collection[S
     return heartbeats
 
 
-def _detection(table: "Table", shards: Collection[Shard]) -> Detection:
-    # CoreDNS may list a stopped pod for 30 s, and its canary cannot know that it was retired until then.
-    follows_a_name = any(shard.nodes_host for shard in shards)
-    default = Detection(session_down_s=40.0) if follows_a_name else Detection()
+def _with_time_for_dns(shard: Shard) -> Shard:
+    needs_default = shard.nodes_host and not shard.session_down_s
+    return replace(shard, session_down_s=DNS_SESSION_DOWN_S) if needs_default else shard
+
+
+def _detection(table: "Table") -> Detection:
+    default = Detection()
     detection = Detection(
         tolerated_loss=table.share("tolerated_loss", default.tolerated_loss, TOLERATED_MIN, TOLERATED_MAX),
         tolerated_latency_s=table.duration("tolerated_latency", default.tolerated_latency_s),
@@ -420,6 +429,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         canaries_max=OCCUPIED_MAX if table.has("url") and not table.has("canaries") else 0,
         ip_version=read_ip_version(table),
         kubernetes_service=_kubernetes_service(table),
+        session_down_s=table.duration("session_down", 0.0),
     )
     shard = with_browser_keys(shard, table)
     check_balancing(table, shard)

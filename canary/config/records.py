@@ -171,9 +171,9 @@ class Detection:
     """
     session_down_s: float = 10.0
     """A test client without a session for longer than this counts as `detached`. The default is longer than a
-    node's restart in a rolling deploy. It is 40s if any shard finds its nodes in DNS, which may list a
-    stopped node for 30 s. Half of it applies while all of several `nodes` are down. Reads may fail for as
-    long, and a node that drains may refuse new sessions for three times as long."""
+    node's restart in a rolling deploy. Half of it applies while all of several `nodes` are down. Reads may
+    fail for as long, and a node that drains may refuse new sessions for three times as long. A shard can set
+    its own."""
     slow_pages: bool = True
     """Whether slow messages page. With `false`, an incident in which messages are slower than usual, but
     arrive by the deadline, only makes a ticket. It pages as soon as messages are also late or missing, or
@@ -311,6 +311,9 @@ class Shard:
     agent's namespace. It implies `address_per_node`, but asks the Kubernetes API in place of DNS, and calls
     each node by the name of its pod. The agent must run in a pod that may list and watch EndpointSlices
     there. `url` has the pods' own port, and the name for TLS and the header `Host`."""
+    session_down_s: float = 0.0
+    """How long a test client of this shard may be without a session. If neither the shard nor `[detection]`
+    sets it, it is 40s for a shard that finds its nodes in DNS, which may list a stopped node for 30 s."""
 
     @property
     def balancer_cookies(self) -> tuple[str, ...]:
@@ -697,6 +700,15 @@ class Config:
     def shard(self, name: str) -> Shard:
         """Return the shard `name`. Raises StopIteration if it does not exist."""
         return next(shard for shard in self.shards if shard.name == name)
+
+    @property
+    def own_session_down_s(self) -> dict[str, float]:
+        """The `session_down` of each shard that does not use that of `detection`."""
+        return {shard.name: shard.session_down_s for shard in self.shards if shard.session_down_s}
+
+    def session_down_s(self, shard: str) -> float:
+        """Return the `session_down` that applies to a shard."""
+        return self.own_session_down_s.get(shard, self.detection.session_down_s)
 
     def region(self, name: str) -> Region:
         """Return the region `name`. Raises StopIteration if it does not exist."""

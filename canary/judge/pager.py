@@ -63,6 +63,7 @@ class Pager:
         make_diagnosis: `Incidents`, with the arguments bound in which heartbeats and probes differ.
         weights: each kind's share of the budget of false alarms.
         separates_shards: True if each failure also needs a diagnosis of each single shard, in `by_shard`.
+        own_down_s: the `session_down` of each shard that does not use that of `detection`.
     """
 
     def __init__(
@@ -78,8 +79,9 @@ class Pager:
         make_diagnosis: MakeDiagnosis,
         weights: Mapping[Kind, float] = WEIGHTS,
         separates_shards: bool = False,
+        own_down_s: Mapping[str, float] = {},
     ) -> None:
-        self.timeline = Timeline(canaries, detection.session_down_s, owner.wall_offset_s)
+        self.timeline = Timeline(canaries, detection.session_down_s, owner.wall_offset_s, own_down_s)
         new_diagnosis = partial(
             make_diagnosis,
             heartbeats,

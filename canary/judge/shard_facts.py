@@ -30,7 +30,7 @@ class ShardFacts:
         self._shard_of = shard_of
         self._listed = listed
         self._topologies = _topologies(config, canaries)
-        self._deadline_s = config.heartbeat.deadline_s
+        self._heartbeats = config.heartbeat
         self._slow_pages = config.detection.slow_pages
         self._reached: dict[str, NodesReached] = {}
         """The latest event of each shard."""
@@ -61,7 +61,7 @@ class ShardFacts:
         """
         if set(failure.kinds) != {Kind.UNREADABLE} or not failure.late_s:
             return False
-        return 0 < failure.late_s < self._deadline_s
+        return 0 < failure.late_s < self._heartbeats.slowest(failure.shards).deadline_s
 
 
 def _topologies(config: Config, canaries: Iterable[Canary]) -> dict[str, Topology]:

@@ -192,6 +192,7 @@ class Watch:
             carried=list(filter(_is_of_heartbeats, self._owner.failures)),
             make_diagnosis=make_diagnosis,
             separates_shards=_has_destination_for_subset(config, self._shards),
+            own_down_s=config.own_session_down_s,
         )
 
     @property
@@ -476,6 +477,7 @@ def _ledger_of(
         {shard.name: shard.driver.oracles for shard in config.shards},
         remote_senders,
         federated={shard.name for shard in config.shards if shard.driver.topology.is_federated},
+        own_down_s=config.own_session_down_s,
     )
 
 

@@ -145,6 +145,7 @@ DEFAULTS = {
     "shards.NAME.region": "the only region, or else `NAME`",
     "shards.NAME.send_from": "its `region`",
     **{f"shards.NAME.{key}": "as in `[heartbeat]`" for key in ("period", "deadline")},
+    "shards.NAME.session_down": "as in `[detection]`",
     "shards.NAME.ca_file": "the authorities of the system",
     "shards.NAME.certificate_file": "none",
     "shards.NAME.key_file": "none",

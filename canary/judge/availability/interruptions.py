@@ -41,6 +41,8 @@ class Interruptions:
 
     def __init__(self, plan: DeliveryPlan) -> None:
         self._plan = plan
+        shorter_s = plan.shorter_down_s
+        self._own_down_s = {one.name: shorter_s[one.shard] for one in plan.members if one.shard in shorter_s}
         self._gaps = defaultdict[CanaryName, list[_Gap]](list)
         self._stalls = deque[_Gap]()
 
@@ -100,6 +102,7 @@ class Interruptions:
                 return gap.counts_as
             # The delivery has waited since `due_at`, even if the gap began later. An open gap ends at inf,
             # so it counts as FAILED until it ends.
-            is_short = gap.end_at - min(gap.begin_at, due_at) <= self._plan.session_down_s
+            down_s = self._own_down_s.get(canary, self._plan.session_down_s)
+            is_short = gap.end_at - min(gap.begin_at, due_at) <= down_s
             return REPLACED if is_short else FAILED
         return otherwise

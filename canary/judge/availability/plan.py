@@ -26,7 +26,7 @@ class DeliveryPlan(Struct, frozen=True):
     """What the plan of one run makes due. The journal stores it, so new fields need defaults."""
 
     period_s: float
-    """The longest among the shards, as is `deadline_s`."""
+    """The longest among the shards, as are `deadline_s` and `session_down_s`."""
     pause_allowance_s: float
     deadline_s: float
     audit_window_s: float
@@ -36,6 +36,8 @@ class DeliveryPlan(Struct, frozen=True):
     remote_senders: tuple[Member, ...] = ()
     faster: dict[str, tuple[float, float]] = {}
     """The period and the deadline of each shard on which one of them is shorter."""
+    shorter_down_s: dict[str, float] = {}
+    """The `session_down` of each shard on which it is shorter than `session_down_s`."""
 
     @classmethod
     def of(
@@ -51,15 +53,18 @@ class DeliveryPlan(Struct, frozen=True):
             for shard, timing in timings.items()
             if timing != slowest
         }
+        down_s = {shard: config.session_down_s(shard) for shard in timings}
+        longest_down_s = max(down_s.values(), default=config.detection.session_down_s)
         return cls(
             slowest.period_s,
             slowest.pause_allowance_s,
             slowest.deadline_s,
             slowest.audit_window_s,
-            config.detection.session_down_s,
+            longest_down_s,
             members,
             tuple(Member(sender.name, sender.shard, sender.region) for sender in remote_senders),
             faster,
+            {shard: own_s for shard, own_s in down_s.items() if own_s < longest_down_s},
         )
 
     def on(self, shard: str) -> "DeliveryPlan":

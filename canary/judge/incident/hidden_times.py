@@ -26,7 +26,7 @@ def silent_since(alarm: Alarm, history: TrialHistory, timing: TrialTiming) -> fl
     # The loss of the session may itself be the onset. The alarm has a later time, because the trial of a
     # session is due only at the end of its period, or after `session_down`.
     lost_at = last_detached_at(timing.timeline, [alarm.shard])
-    if lost_at > alarm.onset_at - timing.period_s([alarm.shard]) - timing.session_down_s:
+    if lost_at > alarm.onset_at - timing.period_s([alarm.shard]) - timing.session_down_s([alarm.shard]):
         silent_times.append(lost_at)
     return min(silent_times, default=alarm.onset_at)
 

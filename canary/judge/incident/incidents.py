@@ -15,6 +15,7 @@ A *trial* is the result of one test. A *symptom* is one kind of failure within a
 one kind of failure at one place. The *hold time* is how long nothing must fail before an incident ends.
 """
 
+import dataclasses
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import combinations, product
 from math import exp, inf, log
@@ -161,7 +162,7 @@ class Incidents:
         self._new_id = DistinctIds(new_id, carried)
         self._paths = paths or Paths()
         self.timeline = timeline or Timeline(canaries, detection.session_down_s, wall_offset_s)
-        self._timing = TrialTiming(heartbeats, self.timeline, detection.session_down_s, has_extra_trials)
+        self._timing = TrialTiming(heartbeats, self.timeline, has_extra_trials)
         self._history = TrialHistory(kept)
         self._lookups = LookupResults()
         self._retests = Retests(memory.retests, wall_offset_s)
@@ -466,7 +467,8 @@ class Incidents:
 
     def _incident_of(self, failure: FailureRecord, shards: Collection[str], carried: bool) -> OpenIncident:
         schedule = self._timing.schedule(shards)
-        return OpenIncident(failure, self._detection, self._region_of, self._wall_offset_s, schedule, carried)
+        detection = dataclasses.replace(self._detection, session_down_s=self._timing.session_down_s(shards))
+        return OpenIncident(failure, detection, self._region_of, self._wall_offset_s, schedule, carried)
 
 
 def _alarm_of(fault: Fault, shard: str, now: float) -> Alarm:

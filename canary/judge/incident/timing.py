@@ -15,8 +15,6 @@ class TrialTiming:
 
     heartbeats: Heartbeats
     timeline: Timeline
-    session_down_s: float
-    """How long a canary may be without a session before that counts as a failure."""
     has_extra_trials: Callable[[], bool]
     """Returns whether further trials are made during an incident."""
 
@@ -27,12 +25,16 @@ class TrialTiming:
         """
         return self.heartbeats.slowest(shards).period_s * self.timeline.periods_per_send(shards)
 
+    def session_down_s(self, shards: Collection[str]) -> float:
+        """Return how long a canary of these shards may be without a session before that is a failure."""
+        return max((self.timeline.restart_s[shard] for shard in shards), default=0.0)
+
     def schedule(self, shards: Collection[str]) -> TrialSchedule:
         return TrialSchedule(self.period_s(shards), self.has_extra_trials)
 
     def unjudged_s(self, shards: Collection[str]) -> float:
         """Return how long a canary without a session may raise no alarm, as its node may be restarting."""
-        return self.session_down_s + 5 * self.period_s(shards)
+        return self.session_down_s(shards) + 5 * self.period_s(shards)
 
     def before_onset(self, alarm: Alarm) -> float:
         """Return a time just before the onset, so that rounding does not exclude the first failure."""

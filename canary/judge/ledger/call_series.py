@@ -6,6 +6,7 @@ failure is *held* while that may still explain it. Failures that follow each oth
 """
 
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
@@ -83,12 +84,12 @@ class RefusalMemory:
         self.earlier = dict(stored)
         """The refusals of the run before, until `take_earlier` is called."""
 
-    def take_earlier(self, down_s: float, kept_until: float) -> dict[str, CallSeries]:
+    def take_earlier(self, down_s: Mapping[str, float], kept_until: float) -> dict[str, CallSeries]:
         """Remove the refusals of the run before, and return them as a series for each shard."""
         self._stored.clear()
         by_shard = {}
         for shard, by_node in self.earlier.items():
-            series = by_shard[shard] = CallSeries(down_s, kept_until=kept_until)
+            series = by_shard[shard] = CallSeries(down_s[shard], kept_until=kept_until)
             for node, refusals in by_node.items():
                 first_at = refusals.first_wall - self._wall_offset_s
                 if node == UNKNOWN:

@@ -22,7 +22,7 @@ The wait ends early once no drain can explain the failure:
 To judge a further kind of call, give it an `Aspect`, a `Kind` with a weight, and an entry in `CALL_RULES`.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
@@ -73,14 +73,16 @@ second."""
 class CallJudge:
     """Judges the calls of all canaries. `observe` and `advance` return the trials that have become certain.
 
-    `presences` are the sessions, which the caller keeps up to date. `down_s` is the setting `session_down`.
-    Pass each call to `observe`, and each end of a session and each stall to `excuse`. Call `advance` once in
-    each period.
+    `presences` are the sessions, which the caller keeps up to date. `down_s` is the setting `session_down`,
+    and `own_down_s` that of each shard which has another. Pass each call to `observe`, and each end of a
+    session and each stall to `excuse`. Call `advance` once in each period.
     """
 
-    def __init__(self, presences: Mapping[CanaryName, Presence], down_s: float) -> None:
+    def __init__(
+        self, presences: Mapping[CanaryName, Presence], down_s: float, own_down_s: Mapping[str, float] = {}
+    ) -> None:
         self._presences = presences
-        self._down_s = down_s
+        self._down_s = defaultdict(lambda: down_s, own_down_s)
         self._series: dict[tuple[str, Aspect], CallSeries] = {}
         """The recent calls by shard and aspect, which is connect or read. Only kept after a failure."""
         self._places = CallPlaces(presences)
@@ -125,9 +127,10 @@ class CallJudge:
         if call.oracle is not None:
             self._failing_reads.note_failure(call.canary, call.oracle, call.at)
         held = HeldCall(call, self._places.end_of(call, presence))
-        series = self._series.setdefault((presence.canary.shard, call.aspect), CallSeries(self._down_s))
-        series.streak = series.streak.after(call, self._down_s)
-        series.kept_until = call.at + max(self._down_s, GAP_MAX_S)
+        shard = presence.canary.shard
+        series = self._series.setdefault((shard, call.aspect), CallSeries(self._down_s[shard]))
+        series.streak = series.streak.after(call, series.down_s)
+        series.kept_until = call.at + max(series.down_s, GAP_MAX_S)
         if presence.canary.is_balanced:
             series.reached.observe(call, held.end.node)
         series.held.append(held)
@@ -210,7 +213,7 @@ class CallJudge:
     def _must_wait(self, held: HeldCall, series: CallSeries, now: float) -> bool:
         """Return True if a restart may still turn out to explain this call."""
         call = held.call
-        wait_s = CALL_RULES[call.aspect].outlast * self._down_s
+        wait_s = CALL_RULES[call.aspect].outlast * series.down_s
         has_waited = call.at <= now - wait_s
         if not call.error or has_waited or series.is_by_refusing_node(held):
             return False

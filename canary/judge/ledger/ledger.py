@@ -87,6 +87,7 @@ class Ledger:
         remote_senders: the senders of other agents; see `expect_remote`.
         kept: how many closed heartbeats to keep, in place of `REMEMBERED_MAX`.
         federated: the shards whose nodes have stores of their own.
+        own_down_s: the time of each shard that does not use `session_down_s`.
     """
 
     def __init__(
@@ -99,13 +100,14 @@ class Ledger:
         remote_senders: Iterable[Canary] = (),
         kept: int | None = None,
         federated: Collection[str] = (),
+        own_down_s: Mapping[str, float] = {},
     ) -> None:
         self._audit_each = heartbeats.audit_each
         self._federated = federated
         own_periods_s = {own.shard: heartbeats.of(own.shard).period_s for own in heartbeats.shard_timings}
-        self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s, own_periods_s)
+        self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s, own_periods_s, own_down_s)
         self._presences = self._sessions.presences
-        self.calls = CallJudge(self._presences, session_down_s)
+        self.calls = CallJudge(self._presences, session_down_s, own_down_s)
         self._send_places = SendPlaces()
         self._entries = EntryTable(
             self._sessions, routes, heartbeats, oracles, remote_senders, kept or REMEMBERED_MAX

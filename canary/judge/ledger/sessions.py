@@ -50,6 +50,7 @@ class Sessions:
         down_s: a canary that stays without a session fails further trials after this time. Half of it is
             enough if the whole shard is down (`_is_shard_down`).
         own_periods_s: the period of each shard that does not use `period_s`.
+        own_down_s: the time of each shard that does not use `down_s`.
     """
 
     def __init__(
@@ -58,6 +59,7 @@ class Sessions:
         period_s: float,
         down_s: float,
         own_periods_s: Mapping[str, float] = {},
+        own_down_s: Mapping[str, float] = {},
     ) -> None:
         self.presences = {canary.name: Presence.of(canary) for canary in canaries}
         self.changes = Counter[str]()
@@ -80,7 +82,7 @@ class Sessions:
         self.stalled_at = -inf
         self._ends_at: dict[float, float] = {}
         """When the present period of each length ends. `period_ends_at` is the earliest."""
-        self._down_s = down_s
+        self._down_s = {shard: own_down_s.get(shard, down_s) for shard in self._serving}
         self.rollouts = defaultdict[str, Rollouts](Rollouts)
         """By shard."""
 
@@ -233,7 +235,7 @@ class Sessions:
         if ended is not None:
             may_be_due_to_stall = ended.at <= self.stalled_at + AFTERMATH_S
             return not may_be_due_to_stall
-        return self._absent_s(presence, now) > self._down_s
+        return self._absent_s(presence, now) > self._down_s[presence.canary.shard]
 
     def _is_shard_down(self, presences: list[Presence], now: float) -> bool:
         """Return True if all of several nodes have been down for half of `down_s`.
@@ -245,8 +247,9 @@ class Sessions:
         are_from_dns = bool(presences[0].canary.entry)
         if are_from_dns:
             return False
+        down_s = self._down_s[presences[0].canary.shard]
         for presence in presences:
-            if not presence.has_lost_session or self._absent_s(presence, now) <= self._down_s / 2:
+            if not presence.has_lost_session or self._absent_s(presence, now) <= down_s / 2:
                 return False
         return len({presence.nowhere.node for presence in presences}) > 1
 

@@ -106,7 +106,8 @@ class FunctionWatch:
         owner: Owner,
         health: TextHealth,
     ) -> None:
-        detection = detection_of_function(config.detection, group, len(groups))
+        of_shard = dataclasses.replace(config.detection, session_down_s=config.session_down_s(group.shard))
+        detection = detection_of_function(of_shard, group, len(groups))
         timing = _timing_of(config, group)
         self._group, self._owner, self._health = group, owner, health
         self._ledger = Ledger(

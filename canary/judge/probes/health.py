@@ -63,7 +63,7 @@ class TextHealth:
     """The state of text on one shard, as the canaries in the region of its probes see it."""
 
     def __init__(self, config: Config, canaries: Iterable[Canary], shard: str, timeline: Timeline) -> None:
-        down_s = config.detection.session_down_s
+        down_s = config.session_down_s(shard)
         period_s = config.heartbeat.of(shard).period_s
         region = config.shard(shard).region
         self.failing_users: set[CanaryName] = set()

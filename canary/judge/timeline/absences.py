@@ -115,7 +115,7 @@ def _outage(timeline: Timeline, shard: str, now: float) -> Outage | None:
 
     # There is an outage once one node has been away for half the time of a restart. The other absent nodes
     # then count at once, because nodes that fail together lose their sessions some seconds apart.
-    if not any(stopped_at(node) <= now - timeline.restart_s / 2 for node in nodes - up):
+    if not any(stopped_at(node) <= now - timeline.restart_s[shard] / 2 for node in nodes - up):
         return None
     # A load balancer chooses the node of each attempt, so a failed one shows nothing about the last node.
     named = set() if shard in timeline.balanced else nodes - {UNKNOWN}

@@ -9,7 +9,7 @@ looks like this:
     the canary has a session again, on any node   `gap.until_at`, which is inf until then
     any canary has a session on that node again   `gap.node_back_at`, which is inf until then
 
-`timeline.restart_s` is the key `[detection] session_down`. A node that stays away for longer is *down*.
+`timeline.restart_s` has each shard's `session_down`. A node that stays away for longer is *down*.
 
 Three callers each ask one question. A *row* is one line of an alert's results, such as "connect".
 
@@ -49,7 +49,7 @@ AFTERMATH = 0.5
 
 def may_be_restarting(timeline: Timeline, gap: Gap, now: float) -> bool:
     """Return True if the chat has closed the session, and a restart of its node would not be over yet."""
-    return gap.is_closed_by_chat and now < gap.first.at + timeline.restart_s
+    return gap.is_closed_by_chat and now < gap.first.at + timeline.restart_s[gap.canary.shard]
 
 
 def disconnected_clients(
@@ -87,7 +87,7 @@ def excuses_call(timeline: Timeline, canary: CanaryName, began_at: float, at: fl
     to shut down until it was back or replaced. A node that has stayed down excuses nothing.
     """
     caller = timeline.canaries[canary]
-    drain_s = DRAINING * timeline.restart_s
+    drain_s = DRAINING * timeline.restart_s[caller.shard]
     for gap in timeline.gaps[caller.shard]:
         # A load balancer may have given the call to the node of any canary.
         may_be_its_node = caller.is_balanced or gap.canary is caller
@@ -119,14 +119,14 @@ def was_node_away(timeline: Timeline, canary: CanaryName, since_at: float) -> bo
     serving all others. There must also be a failed attempt to reconnect, a new build, or a move to another
     node.
     """
-    from_at = since_at - AFTERMATH * timeline.restart_s
     shard = timeline.canaries[canary].shard
+    from_at = since_at - AFTERMATH * timeline.restart_s[shard]
     gaps = [gap for gap in timeline.gaps[shard] if gap.canary.name == canary]
     for gap in gaps:
         if not gap.failed_attempts_at or gap.until_at <= from_at:
             continue  # no attempt to reconnect has failed, or that was too long ago
         is_back = not gap.is_open
-        if is_back or since_at < gap.failed_attempts_at[0] + SLOW_RESTART * timeline.restart_s:
+        if is_back or since_at < gap.failed_attempts_at[0] + SLOW_RESTART * timeline.restart_s[shard]:
             return True
     lost_sessions = {gap.session for gap in gaps}
     for before, after in pairwise(timeline.sessions(canary)):

@@ -16,7 +16,7 @@ that the event has not happened. `UNKNOWN` stands for a node or build without a 
 """
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -89,12 +89,20 @@ class Gap:
 class Timeline:
     """Pass each fact about a session to `observe`, and call `forget` from time to time.
 
-    `restart_s` is the time that the restart of a node may take: the key `[detection] session_down`.
+    `restart_s` is the time that the restart of a node may take: the key `session_down`. `own_restart_s` has
+    that of each shard which has another.
     """
 
-    def __init__(self, canaries: Iterable[Canary], restart_s: float, wall_offset_s: float) -> None:
+    def __init__(
+        self,
+        canaries: Iterable[Canary],
+        restart_s: float,
+        wall_offset_s: float,
+        own_restart_s: Mapping[str, float] = {},
+    ) -> None:
         self.canaries = {canary.name: canary for canary in canaries}
-        self.restart_s = restart_s
+        self.restart_s = defaultdict(lambda: restart_s, own_restart_s)
+        """By shard."""
         self.wall_offset_s = wall_offset_s
         self.balanced = {canary.shard for canary in self.canaries.values() if canary.is_balanced}
         """The shards in which a load balancer chooses the node of each session."""

@@ -4,6 +4,7 @@ It differs from the full log of `entries.py` in three ways. The restart of a nod
 of an incident takes the place of its alarms. An update of an incident has only what has changed.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from math import inf
 
@@ -11,6 +12,7 @@ from canary.events import (
     UNKNOWN,
     Alarm,
     Attached,
+    CanaryName,
     Change,
     Detached,
     Event,
@@ -49,8 +51,8 @@ class BriefLog(LogBuilder):
     An entry about sessions or calls comes a few seconds after its events.
     """
 
-    restart_s: float = 10.0
-    """Canaries that have no session for longer are reported as absent."""
+    restart_s: Mapping[CanaryName, float] = field(default_factory=dict)
+    """The `session_down` of each canary. One that has no session for longer is reported as absent."""
     _restarts: Restarts = field(init=False)
     _vacated: set[str] = field(default_factory=set)
     """The nodes whose restart is logged, and which no canary has used since: a load balancer has chosen

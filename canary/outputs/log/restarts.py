@@ -1,7 +1,10 @@
 """Collects the events of a node's restart, so that a log can report it in one line."""
 
+from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from canary.config import Detection
 from canary.events import Attached, CanaryName, Detached, Refused, Skipped, Tried, Unanswered, sender_of
 
 MARGIN_S = 2.0
@@ -36,11 +39,11 @@ class Interruption:
 class Restarts:
     """Holds ended sessions and failed calls until it is known whether a restart explains them.
 
-    An interruption counts as a restart if all its canaries have a new session within `limit_s`.
+    An interruption counts as a restart if all its canaries have a new session within their `limits_s`.
     """
 
-    def __init__(self, limit_s: float) -> None:
-        self._limit_s = limit_s
+    def __init__(self, limits_s: Mapping[CanaryName, float]) -> None:
+        self._limits_s = defaultdict(lambda: Detection().session_down_s, limits_s)
         self._by_node: dict[str, Interruption] = {}
         self._by_canary: dict[CanaryName, Interruption] = {}
         self._calls: list[FailedCall] = []
@@ -89,7 +92,7 @@ class Restarts:
 
     def _due_at(self, interruption: Interruption) -> float:
         if interruption.absent:
-            return interruption.since_at + self._limit_s
+            return interruption.since_at + min(self._limits_s[name] for name in interruption.canaries)
         return interruption.until_at + MARGIN_S
 
 

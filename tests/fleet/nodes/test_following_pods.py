@@ -201,8 +201,8 @@ def test_the_key_implies_address_per_node_and_keeps_the_usual_session_down():
     text = CONFIG.replace("address_per_node = true", KEY) + 'url = "http://chat"'
     config = parse(text, {"SECRET": "s" * 32}, str, Drivers())
     assert config.shards[0].address_per_node is True
-    assert config.detection.session_down_s == 10
-    assert config_with('url = "http://chat"').detection.session_down_s == 40
+    assert config.own_session_down_s == {}
+    assert list(config_with('url = "http://chat"').own_session_down_s.values()) == [40]
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import trio
 from canary.events import Kind
 from tests.simulation.disruptions import GONE, Disruption
 from tests.simulation.whole.disruptions import close_sessions
+from tests.simulation.whole.exemptions import session_down_s
 from tests.simulation.whole.play import Run
 
 LIMITED = "calls limited"
@@ -50,7 +51,7 @@ async def limit_calls(run: Run, call: str, wait_s: float, lasting_s: float, ends
 
 def paged_s(run: Run) -> float:
     """Return the time until a limit pages. The slowest refuses only renewals, which must outlast a drain."""
-    return 2 * run.options.renew_s + 3 * run.site.deployment.config().detection.session_down_s
+    return 2 * run.options.renew_s + 3 * session_down_s(run)
 
 
 def blind_with_reason(run: Run) -> Iterator[str]:

@@ -58,15 +58,20 @@ def known_s(run: Run, function: str) -> float:
     return 15.0 + run.options.period_s if function == TEXT else EVIDENCE_S + run.options.probe_period_s
 
 
+def session_down_s(run: Run) -> float:
+    config = run.site.deployment.config()
+    return max(config.session_down_s(shard.name) for shard in config.shards)
+
+
 def drain_s(run: Run, kind: Kind) -> float:
     """A node that drains refuses new sessions and reads for so long, before it ends the open sessions."""
-    return DRAIN_FACTORS.get(kind, 0) * run.site.deployment.config().detection.session_down_s
+    return DRAIN_FACTORS.get(kind, 0) * session_down_s(run)
 
 
 def stale_dns_s(run: Run, kind: Kind) -> float:
     """DNS may list stopped pods and hide their successors. So a missing session counts only after so long."""
     is_excused = kind is Kind.DETACHED and run.options.chat.access == "pods"
-    return run.site.deployment.config().detection.session_down_s if is_excused else 0.0
+    return session_down_s(run) if is_excused else 0.0
 
 
 def retest_s(run: Run, function: str) -> float:

@@ -110,7 +110,7 @@ class DoubtChecks:
         blamed_nodes = connected_nodes.intersection(scope_nodes(failure.scope))
         for aspect, rule in CALL_RULES.items():
             # `outlast` is the time for which a failed call is held, as a multiple of `session_down_s`.
-            held_s = rule.outlast * self._timing.session_down_s + self._timing.period_s([shard])
+            held_s = rule.outlast * self._timing.session_down_s([shard]) + self._timing.period_s([shard])
             last_errors = {call.node: call.error for call in self._history.calls[shard, aspect]}
             is_untested = rule.kind in failure.kinds and any(last_errors.get(node) for node in blamed_nodes)
             if is_untested or self._has_failed_call(shard, aspect, after_at=now - held_s):
