@@ -119,7 +119,7 @@ mutants: .venv/ready ## plant bugs and false messages, one at a time, and check 
 check: style types test ## run before a commit: lint, types, tests
 
 style: .venv/ready
-	@$(BIN)/ruff check . && $(BIN)/ruff format --check . && $(BIN)/python tools/line_length.py
+	@$(BIN)/ruff check . && $(BIN)/ruff format --check .
 
 types: .venv/ready
 	@$(BIN)/mypy

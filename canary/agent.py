@@ -1,4 +1,4 @@
-"""Runs one agent: opens journal, drivers, judge, fleet and outputs in order, and closes them in reverse order.
+"""Runs one agent: opens journal, drivers, judge, fleet and outputs in order, and closes them in reverse.
 
 `canary run`, `canary check`, `canary gate` and rehearsals all run their agent through `run_agent`.
 """

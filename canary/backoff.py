@@ -1,4 +1,4 @@
-"""Computes how long to wait before the next attempt to reach a chat, a collector or a destination of alerts."""
+"""Computes how long to wait before the next attempt to reach a chat, a collector or a alert destination."""
 
 import re
 import time

@@ -18,7 +18,7 @@ DEFAULT_DRIVER = "stream"
 
 
 class Acceptance(Enum):
-    """The guarantee that a chat service gives when it confirms a message: the message is stored, or only received."""
+    """What a chat guarantees when it confirms a message: the message is stored, or only received."""
 
     STORED = "stored"
     """The message is in the store and can be read from now on."""
@@ -124,7 +124,7 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class InitialChannel:
-    """The `channel` that `canary init` writes, for a chat in which the operator must prepare something for it."""
+    """The `channel` that `canary init` writes, if the operator must prepare something for it."""
 
     name: str
     """`type:id`."""
@@ -189,7 +189,7 @@ class Guide:
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """A description of a chat driver: configuration keys, rate limits, and whether it can search for sent messages."""
+    """Describes a driver: configuration keys, rate limits, and whether it can search for sent messages."""
 
     name: str
     """The value of `driver` in the configuration. It must equal the name of the driver's entry point."""
@@ -370,5 +370,5 @@ class Capabilities:
     """The only functions that `canary init` tries, if the others burden the chat. None: all."""
 
     def gap(self, function: str) -> str:
-        """Return why the driver cannot probe a function that is not in `functions`, as a clause for people."""
+        """Return why it cannot probe a function that is not in `functions`, as a clause for people."""
         return self.gaps.get(function, "the driver does not implement it")

@@ -1,4 +1,4 @@
-"""The base class of errors that a command reports to its user, the errors inside an exception group, and the text of a bug."""
+"""The base class of errors for the user, the errors inside an exception group, and the text of a bug."""
 
 from traceback import walk_tb
 

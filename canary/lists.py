@@ -21,7 +21,7 @@ def short_list_text(names: Sequence[str], items_max: int, conjunction: str = "an
 
 
 def first_names_text(names: Sequence[str], named_max: int, conjunction: str = "and") -> str:
-    """Return up to `named_max` names with commas, and the number of the others: `a, b`, or `a, b, c and 1 more`."""
+    """Return up to `named_max` names with commas, and count the others: `a, b`, or `a, b, c and 1 more`."""
     named = ", ".join(names[:named_max])
     if len(names) <= named_max:
         return named

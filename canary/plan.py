@@ -146,7 +146,7 @@ class Plan:
 
     @property
     def speedups(self) -> dict[str, int]:
-        """Shard -> how many times as often its senders may send while it is suspect, within its load limits."""
+        """Shard -> how many times as often its senders may send while it is suspect, within its limits."""
         return {
             load.shard: _headroom(load) if self.config.heartbeat.extra_traffic else 1 for load in self.loads
         }
@@ -367,8 +367,9 @@ _shared_shape = cache(Shape)
 def spot_check(
     config: Config, regions: tuple[str, ...] = (), shards: tuple[str, ...] = (), only: tuple[str, ...] = ()
 ) -> Config:
-    """Return the configuration for `canary check` of these shards from these regions, with `only` these functions; empty means all.
+    """Return the configuration for `canary check` of these shards from these regions.
 
+    It has `only` these functions. Empty means all.
     The check has its own users and channels, so it does not receive the heartbeats of running agents or use
     up their rate limits. If a shard's own region does not take part, the first region that does sends
     instead. Every heartbeat is looked up in store and replay, since a check sends few. To reach more than two
@@ -403,7 +404,7 @@ def _with_timings(heartbeat: Heartbeats, timings: Mapping[str, Heartbeats]) -> H
 
 
 def gate_fleet(config: Config, shards: tuple[str, ...] = (), only: tuple[str, ...] = ()) -> Config:
-    """Return the configuration for `canary gate` of these shards, with `only` these functions; empty means all.
+    """Return the configuration for `canary gate` of these shards, with `only` these functions; empty is all.
 
     It has `LANES` copies of each shard, which run in parallel so that the gate decides sooner. Each copy has
     its own users and channel, so the gate does not receive the heartbeats of running agents or use up their

@@ -251,7 +251,10 @@ def _cost(shard: Shard, function: Function) -> tuple[float, float]:
 
 
 def busiest(groups: Sequence[ProbeGroup]) -> tuple[float, float]:
-    """Return the most messages that one user of a shard's groups sends in a minute, and that one receives in a second."""
+    """Return the most messages that one user of a shard's groups sends in a minute.
+
+    Also return the most that one receives in a second.
+    """
     sent_per_s = dict.fromkeys(Role, 0.0)
     for group in groups:
         actors = sum(user.sends for user in group.canaries)

@@ -97,7 +97,7 @@ def supervising(say: Callable[[str], None], random: Random) -> Iterator[Supervis
 
 
 class isolated:
-    """A context manager that records any exception of its block as a bug in `part`, and continues after the block.
+    """A context manager that records any exception of its block as a bug in `part`, and then continues.
 
     A cancellation passes, also if it is in one group with a bug. So do the exceptions in `fatal`, which are
     meant to end the agent.

@@ -114,8 +114,9 @@ def _connect_tests(plan: Plan, load: Load) -> float:
 
 
 def periods_within(config: Config, calls_max: int) -> Periods:
-    """Return the shortest periods, from those of `config` on, with which its first agents make at most so many calls in 30 days.
+    """Return the shortest periods with which the first agents make at most so many calls in 30 days.
 
+    They are no shorter than those of `config`.
     Probes get at most half of the calls, unless heartbeats need less. If no periods fit, return the longest
     ones, with their calls.
     """

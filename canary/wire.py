@@ -1,5 +1,6 @@
-"""The heartbeat inside a chat message: `encode` makes the message, `recognise` finds the heartbeat in a received one.
+"""The heartbeat inside a chat message.
 
+`encode` makes the message, `recognise` finds the heartbeat in a received one.
 The message has a custom field with everything that a receiver in another agent needs to expect the next
 heartbeat: fleet, epoch, sequence number, period and intended time. If other agents receive the heartbeat, a
 report follows: the state of the sender's clock, the node that accepts the heartbeat, and what became of the
@@ -214,7 +215,7 @@ def _is_readable(field: object) -> TypeGuard[str]:
 
 
 def due_wall(message: Mapping[str, Any], fleet: str) -> float:
-    """Return the intended Unix time of the heartbeat of `fleet` in a chat message, or infinity if there is none."""
+    """Return the intended Unix time of the heartbeat of `fleet` in a chat message, or else infinity."""
     body = message.get(FIELD)
     if not isinstance(body, dict) or body.get("fleet") != fleet:
         return inf

@@ -1,1 +1,1 @@
-"""A small chat cluster for tests, compatible with Stream Chat, in which faults can be deployed and injected."""
+"""A small chat cluster for tests, compatible with Stream Chat, for deployed and injected faults."""

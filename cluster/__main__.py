@@ -72,7 +72,7 @@ def main() -> None:
     """Run a real chat cluster on this machine, as a proving ground for canaries.
 
     \b
-      python -m cluster up                                    start two regions of three nodes; Ctrl-C stops them
+      python -m cluster up                                    start two regions of three nodes, until Ctrl-C
       python -m cluster status                                show each node's address, build and state
       python -m cluster deploy --build local-fanout           deploy the build of 9 December 2020
       python -m cluster rollback                              return to the build before it
@@ -459,7 +459,10 @@ def print_event(event: Event) -> None:
 
 
 def describe(event: Event) -> list[str]:
-    """Return the state of the cluster as lines of text: one per node, and one per region that has another address for it."""
+    """Return the state of the cluster as lines of text.
+
+    There is one per node, and one per region that has another address for it.
+    """
     lines = [f"{'node':<16} {'state':<9} {'build':<14} address"]
     for region in event["regions"].values():
         for name, node in region["nodes"].items():

@@ -92,7 +92,7 @@ class Build:
         """Run after a call was carried out. Raise ApiError to answer it with an error all the same."""
 
     def final_answer(self, endpoint: str, asked: dict[str, Any], answer: dict[str, Any]) -> dict[str, Any]:
-        """Return the body that is sent for a call with the arguments `asked`, whose correct answer is `answer`."""
+        """Return the body to send for a call with the arguments `asked`, whose right answer is `answer`."""
         return answer
 
     async def store(self, node: NodeActions, event: dict[str, Any]) -> bool:
@@ -435,7 +435,7 @@ class Close1000(Build):
 
 
 class NoNewSessions(Build):
-    """Refuses new sessions from SECONDS (default 5) after its first one, while the open sessions go on working."""
+    """Refuses new sessions from SECONDS (default 5) after its first one, while open sessions keep working."""
 
     name = "no-new-sessions"
     argument_name = "SECONDS"
@@ -519,7 +519,7 @@ class LostAck(Build):
 
 
 class TooMany(Build):
-    """Refuses all calls of users with status 429 for SECONDS (default 10), then serves them for as long, in turn."""
+    """Refuses users' calls with 429 for SECONDS (default 10), then serves them for as long, in turn."""
 
     name = "too-many"
     argument_name = "SECONDS"
@@ -533,7 +533,7 @@ class TooMany(Build):
 
 
 class ApplicationLimits(Build):
-    """Has no fault, but enforces Stream's limits per second for a whole application; each node counts alone."""
+    """Has no fault, but enforces Stream's limits per second for an application; each node counts alone."""
 
     name = "application-limits"
 

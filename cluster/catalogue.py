@@ -13,9 +13,10 @@ PAGE = """\
 
 ## Builds
 
-`python -m cluster deploy --build NAME` deploys a build to all nodes, with `--region` only to the nodes of one region, and
-with `--node` only to one node. `rollback` restores the previous build. Some builds take an argument after a colon, such as
-`old-connections:5`. A faulty build cannot change the delivery log, which records every message that was sent to a client.
+`python -m cluster deploy --build NAME` deploys a build to all nodes, with `--region` only to the nodes of one
+region, and with `--node` only to one node. `rollback` restores the previous build. Some builds take an
+argument after a colon, such as `old-connections:5`. A faulty build cannot change the delivery log, which
+records every message that was sent to a client.
 
 | build | behaviour |
 |---|---|
@@ -23,9 +24,10 @@ with `--node` only to one node. `rollback` restores the previous build. Some bui
 
 ## Broken functions
 
-Heartbeats do not see these defects: list the function in `functions` of the shard. `broken:edit-search` has two of them. For the function
-`connect`, deploy `no-new-sessions`. Webhooks need `python -m cluster up --webhook URL`. `GET /stored` on a node counts the shard's users,
-channels, messages and files.
+Heartbeats do not see these defects: list the function in `functions` of the shard. `broken:edit-search` has
+two of them. For the function `connect`, deploy `no-new-sessions`. Webhooks need
+`python -m cluster up --webhook URL`. `GET /stored` on a node counts the shard's users, channels, messages and
+files.
 
 | build | behaviour |
 |---|---|
@@ -33,11 +35,12 @@ channels, messages and files.
 
 ## Faults from outside
 
-`python -m cluster fault KIND TARGET [--for 10s]` applies a fault, and `python -m cluster fault heal [TARGET]` ends it.
+`python -m cluster fault KIND TARGET [--for 10s]` applies a fault, and `python -m cluster fault heal [TARGET]`
+ends it.
 
-A link leads from the clients of one region to the nodes of another, and its name is `REGION->REGION`. It is broken with
-`python -m cluster fault wan --from REGION --to REGION` and `--stall` or `--cut`. `--both-ways` also breaks the link in the
-opposite direction.
+A link leads from the clients of one region to the nodes of another, and its name is `REGION->REGION`. It is
+broken with `python -m cluster fault wan --from REGION --to REGION` and `--stall` or `--cut`. `--both-ways`
+also breaks the link in the opposite direction.
 
 The file `cluster.jsonl` in the delivery log records the begin and the end of each fault.
 

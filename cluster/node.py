@@ -392,7 +392,7 @@ class Node:
             self.log.write("refuse", call=call, status=error.status, began=began_wall)
 
     def timestamps(self) -> tuple[str, str]:
-        """Return the current time as two texts: in microseconds for a document, in nanoseconds for its event."""
+        """Return the time as two texts: in microseconds for a document, in nanoseconds for its event."""
         now_ns = self.now_ns()
         return rfc3339(microseconds(now_ns)), rfc3339(now_ns)
 

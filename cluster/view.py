@@ -453,7 +453,7 @@ def after_reaction(message: Document, kind: str, reaction: Document) -> Document
 def page(
     channel: Channel, wanted: Mapping[str, Any], limit: int, parent_id: str | None = None
 ) -> list[Document]:
-    """Return the messages that a query asks for, oldest first: of the history, or of the thread of `parent_id`.
+    """Return the messages that a query asks for, oldest first: of the history, or the thread of `parent_id`.
 
     `wanted` may name a message id to start from (`id_lt`, `id_lte`, `id_gt` or `id_gte`), and times
     (TIME_BOUNDS). Without a lower bound, these are the latest `limit` messages. Raises ApiError if the

@@ -189,7 +189,7 @@ class Wan:
             await link.close()
 
     def link(self, client_region: str, node_region: str) -> Link:
-        """Return the link from the clients of the region `client_region` to the nodes of the region `node_region`.
+        """Return the link from the clients of `client_region` to the nodes of `node_region`.
 
         Raises KeyError if there is no such link.
         """

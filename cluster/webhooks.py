@@ -1,4 +1,4 @@
-"""Sends the events that a node causes to the application's receiver of webhooks, signed as Stream signs them."""
+"""Sends the events that a node causes to the application's webhook, signed as Stream signs them."""
 
 import asyncio
 import hmac

@@ -1,5 +1,6 @@
-"""Steps that the installers in this folder share: run a command, build a Go program, install packages of PyPI, npm, conda-forge or Debian.
+"""Steps that the installers in this folder share.
 
+They run a command, build a Go program, install packages of PyPI, npm, conda-forge or Debian.
 Standard library only: the installers run with the system's `python3`, before the virtual environment exists.
 """
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Install the load tester Locust into `.locust/`, unless it is installed already, and print the path of its program.
+"""Install the load tester Locust into `.locust/`, unless it is there, and print the path of its program.
 
 Only a benchmark needs it, so it is not installed with the development dependencies.
 """

@@ -1,4 +1,4 @@
-"""Mutation test of `canary`: put one bug at a time into the code and check that a test of the changed module fails.
+"""Mutation test of `canary`: plant one bug at a time and check that a test of the changed module fails.
 
 `make mutants` plants the bugs of `tools/planted.py`. By hand:
 
@@ -116,7 +116,10 @@ def first_failure(place: Path, tests: Iterable[str], limit_s: float | None = Non
 
 
 def proof(bug: Bug, by: str) -> Sequence[str]:
-    """Return the tests that must pass without this bug: the one that caught it, or all of the module if they did not end."""
+    """Return the tests that must pass without this bug.
+
+    That is the one that caught it, or all of the module if they did not end.
+    """
     if by.startswith("tests/"):
         return (by.partition("[")[0],)
     return bug.tests if by else ()

@@ -20,7 +20,8 @@ BIN = Path(__file__).resolve().parent.parent / ".venv" / "bin"
 
 ALTERNATIVES = """Other ways to get nats-server; then run the command again:
   Homebrew   brew install nats-server
-  Go         go install github.com/nats-io/nats-server/v2@latest ; then add the folder bin of `go env GOPATH` to PATH
+  Go         go install github.com/nats-io/nats-server/v2@latest
+             then add the folder bin of `go env GOPATH` to PATH
   download   https://github.com/nats-io/nats-server/releases ; put nats-server into a folder on PATH"""
 
 

@@ -54,7 +54,8 @@ TOOLS = (*UNPACKED, PROMETHEUS_3.binary.name)
 ALTERNATIVES = f"""Other ways to get Prometheus and Alertmanager:
   Debian     as root: apt-get install {" ".join(PACKAGES)} ; then link the programs into {BIN}
   download   https://prometheus.io/download/ ; put {", ".join(TOOLS)} into {BIN}
-             (in the downloads, prometheus-alertmanager is called `alertmanager`, and prometheus-3 `prometheus`)"""
+             (in the downloads, prometheus-alertmanager is called `alertmanager`,
+             and prometheus-3 `prometheus`)"""
 
 
 def path(tool: str) -> Path:

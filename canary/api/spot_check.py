@@ -59,7 +59,10 @@ class FunctionSwitchedOff(UserError):
 
 
 def beats_for(plan: Plan, limits: Sequence[LatencyLimit]) -> int:
-    """Return how many heartbeats each sender must send, to judge `limits`, and to reach all channels as far as `CHANNELS_S` allows."""
+    """Return how many heartbeats each sender must send.
+
+    They suffice to judge `limits`, and to reach all channels as far as `CHANNELS_S` allows.
+    """
     route_counts = [count for load in plan.loads if (count := len(plan.routes_of(load.shard)))]
     # The first heartbeat of each sender does not count.
     for_limits = [1 + ceil(limit.deliveries_min / count) for limit in limits for count in route_counts]
@@ -92,8 +95,9 @@ def plan_check(
 
 
 def without_used_listener(plan: Plan) -> Plan:
-    """Return the plan of a spot check or gate, which leaves out push and webhooks if their address `[probes] listen` is in use.
+    """Return the plan of a spot check or gate.
 
+    It leaves out push and webhooks if their address `[probes] listen` is in use.
     A running agent has the address then, and probes them. They are marked as not quick, so that the result
     names them as not checked.
     """

@@ -31,8 +31,9 @@ KIND_LETTERS = 3
 async def play_all(
     catalogue: Catalogue, repeat: int, config: Config, seed: int, work: Path, net: int
 ) -> CatalogueScore:
-    """Play each fault of the catalogue `repeat` times on local clusters, show the progress on standard error, and return the score.
+    """Play each fault of the catalogue `repeat` times on local clusters, and return the score.
 
+    The progress is shown on standard error.
     `work` is an empty directory for the journals and the clusters' logs. The same `seed` gives the same send
     times. Each region of each cluster has a network of its own, from 127.(net+1).0.0/16 on, so concurrent
     calls need different networks. Raises ClusterError if a cluster cannot be started or stops.
@@ -68,7 +69,10 @@ def _views(work: Path, offset_s: float) -> list[View]:
 
 
 class _ProgressDisplay:
-    """Shows the progress of `canary rehearse --all`: a live table on a terminal, otherwise a line for each change."""
+    """Shows the progress of `canary rehearse --all`.
+
+    That is a live table on a terminal, otherwise a line for each change.
+    """
 
     def __init__(self, plays: int, console: Console, live: Live | None) -> None:
         self._plays = plays
@@ -148,7 +152,10 @@ async def _refresh(live: Live) -> None:
 
 
 def print_faults(catalogue: Catalogue) -> None:
-    """Print the faults that a rehearsal can inject: as a table on a terminal, otherwise with all details in Markdown."""
+    """Print the faults that a rehearsal can inject.
+
+    They are printed as a table on a terminal, otherwise with all details in Markdown.
+    """
     console = output_console()
     if not console.is_terminal:
         print(catalogue.page(), end="")

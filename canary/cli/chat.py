@@ -1,4 +1,4 @@
-"""Describes one chat service without a configuration file: from command-line options, or from answers on a terminal.
+"""Describes one chat service without a configuration file: from options, or from answers on a terminal.
 
 `configuration_text` makes a configuration from the description. So `canary init`, which stores it, and
 `canary check URL`, which does not, follow the same rules as a file.
@@ -226,7 +226,7 @@ def likely_driver(urls: Sequence[str]) -> str:
 def ask(
     chat: Chat, secret_place: str, again: bool = False, recognise: Callable[[Chat], Chat] | None = None
 ) -> Chat:
-    """Ask the user on the terminal for the URL, driver and secret of a chat service, and return its description.
+    """Ask the user on the terminal for the URL, driver and secret of a chat, and return its description.
 
     `chat` is the description so far. The user is asked only for what it lacks and, with `again`, for one part
     of their choice. If the secret is typed, `Chat.secret_file` becomes `secret_place`, the file in which the
@@ -495,7 +495,7 @@ def split_node(text: str, number: int) -> tuple[str, str, bool]:
 
 
 def parse_chat(chat: Chat, text: str, folder: Path) -> Config:
-    """Parse the configuration file `text`, which `configuration_text` has made for `chat`, and return a `Config`.
+    """Parse the file `text`, which `configuration_text` has made for `chat`, and return a `Config`.
 
     Paths in the text are relative to `folder`. Raises ConfigError if a value is not valid. Its message names
     the command-line option with which the user gave this value, such as `--driver`.

@@ -1,4 +1,4 @@
-"""`canary completion`: shell completion of commands, options, and names from the configuration and the journal.
+"""`canary completion`: completion of commands, options, and names from the configuration and the journal.
 
 A configuration or journal that cannot be read completes to nothing and causes no error, because the shell
 would print that error into the user's command line.
@@ -33,7 +33,7 @@ def completion(shell: str) -> None:
     add this line to ~/.bashrc: eval "$(canary completion bash)"
 
     Exit codes: 0 printed, 2 unknown shell.
-    """
+    """  # noqa: E501 - commands to copy
     root = click.get_current_context().find_root()
     found = get_completion_class(shell)
     assert found is not None
@@ -76,7 +76,7 @@ def incident_ids(context: click.Context, parameter: click.Parameter, incomplete:
 def example_heartbeats(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Return the ids of the incidents' example heartbeats that start with `incomplete`, newest incident first.
+    """Return the ids of incidents' example heartbeats that start with `incomplete`, newest incident first.
 
     Trace ids are returned too, but only once `incomplete` has text, because they would double the list.
     """

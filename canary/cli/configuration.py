@@ -1,4 +1,7 @@
-"""Loads the plan that a command uses, or the addresses of the agents, and ends the command if the configuration has errors."""
+"""Loads the plan that a command uses, or the addresses of the agents.
+
+It ends the command if the configuration has errors.
+"""
 
 import os
 import ssl
@@ -43,8 +46,9 @@ def load_agent_settings(config_path: str) -> tuple[OwnHealth, Metrics]:
 
 
 def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | None]:
-    """Return the URLs of a configuration's agents, and TLS settings that trust the certificate of its web configuration, if any.
+    """Return the URLs of a configuration's agents, and TLS settings.
 
+    These trust the certificate of its web configuration, if any.
     The URLs are those in `[agent] peers`, or else that of `[metrics] listen`, or else none. If the file has
     errors, print them and exit with code 2.
     """

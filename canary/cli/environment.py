@@ -1,5 +1,6 @@
-"""Removes environment variables that would end the program, because a library reads them as numbers when it is imported.
+"""Removes environment variables that would end the program.
 
+A library reads them as numbers when it is imported.
 websockets reads `WEBSOCKETS_...` (https://websockets.readthedocs.io/en/stable/reference/variables.html), and
 the OpenTelemetry SDK reads `OTEL_..._LIMIT`. Its specification says to ignore such a variable with a warning:
 https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/.
@@ -20,8 +21,9 @@ The first pattern that fits counts.
 
 
 def ignore_invalid_numbers(environ: MutableMapping[str, str], say: Callable[[str], None]) -> None:
-    """Remove the variables that websockets or OpenTelemetry would fail to read as numbers, so that their defaults apply.
+    """Remove the variables that websockets or OpenTelemetry would fail to read as numbers.
 
+    Their defaults then apply.
     `say` gets a warning for each, except for an empty one, which means the default.
     """
     for name, text in list(environ.items()):

@@ -1,4 +1,7 @@
-"""A click group that imports a command only when it is used, so that `canary --help` and completion answer at once."""
+"""A click group that imports a command only when it is used.
+
+So `canary --help` and completion answer at once.
+"""
 
 import errno
 import os
@@ -77,7 +80,7 @@ class LazyGroup(click.Group):
                     )
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the command `cmd_name` with only its name and its line of help, or None if it does not exist.
+        """Return the command `cmd_name` with only its name and line of help, or None if it does not exist.
 
         This is enough to list the commands, and avoids the slow import of their modules.
         """

@@ -1,5 +1,6 @@
-"""Keeps the signals that `canary run` gets before its event loop runs, because by default each would end the process without a message.
+"""Keeps the signals that `canary run` gets before its event loop runs.
 
+By default each would end the process without a message.
 Loading the program and the configuration takes a second or more, and a supervisor or a deploy script may send
 a signal at any time.
 """

@@ -1,5 +1,6 @@
-"""Keeps a command from writing its result over a file that canary reads: a journal, a configuration, a secret or a certificate.
+"""Keeps a command from writing its result over a file that canary reads.
 
+That is a journal, a configuration, a secret or a certificate.
 Files are compared by identity, so links and other spellings of a path count. The configuration and the
 journal in their default places are protected from every command, and so is any file that is recognised as one
 of them by its content.
@@ -27,8 +28,9 @@ Files = dict[Path, str]
 
 
 def refuse_overwriting(option: str, output: Path, options: Mapping[str, Any]) -> None:
-    """Print an error and exit with code 2 if writing `output`, which the command-line option `option` names, would destroy an input.
+    """Print an error and exit with code 2 if writing `output` would destroy an input.
 
+    `option` is the command-line option that names `output`.
     `options` are all options of the command, by the names of their parameters.
     """
     journals = [*options.get("journals", ()), options.get("journal"), DEFAULT_JOURNAL]
@@ -40,7 +42,7 @@ def refuse_overwriting(option: str, output: Path, options: Mapping[str, Any]) ->
 
 
 def refuse_journal_over_input(journal: Path, options: Mapping[str, Any]) -> None:
-    """Print an error and exit with code 2 if `journal` or a file beside it is an input, or belongs to another journal."""
+    """Exit with 2 and an error if `journal` or a file beside it is an input, or is of another journal."""
     inputs = _configuration_files(options)
     for file in _journal_files(journal):
         if description := _description_among(file, inputs) or _description_as_side_file(
@@ -101,7 +103,10 @@ def _is_database(path: Path) -> bool:
 
 
 def _configuration_files(options: Mapping[str, Any]) -> Files:
-    """Return the configurations that a command with these options may read, the files that they name, its secret and its scenario."""
+    """Return the files that a command with these options may read.
+
+    These are its configurations, the files that they name, its secret and its scenario.
+    """
     files: Files = {}
     for name in filter(None, [options.get("config_path"), os.environ.get("CANARY_CONFIG"), DEFAULT_CONFIG]):
         files[Path(name)] = f"the configuration {name}"
@@ -113,7 +118,10 @@ def _configuration_files(options: Mapping[str, Any]) -> Files:
 
 
 def _named_in(path: Path, parse: Callable[[str], Any]) -> Files:
-    """Return the files that the keys `*_file` and `token_command` of a document name, and those in its web configuration."""
+    """Return the files that the keys `*_file` and `token_command` of a document name.
+
+    Those in its web configuration are included.
+    """
     files: Files = {}
     for key, text in _texts(_document(path, parse)):
         names_file = key.endswith("_file") or key == "token_command"

@@ -156,7 +156,10 @@ settings_option = click.option(
 
 
 def chat_options(command: Command) -> Command:
-    """Add the options that describe a chat service to a click command: driver, API key, secret and further settings."""
+    """Add the options that describe a chat service to a click command.
+
+    They give driver, API key, secret and further settings.
+    """
     api_key = click.option("--api-key", help="API key of the application in Stream Chat.")
     for option in (settings_option, secret_file_option, secret_env_option, api_key, driver_option):
         command = option(command)

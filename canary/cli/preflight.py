@@ -68,7 +68,7 @@ def check_listen(config: Config) -> str:
 
 
 async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> None:
-    """Connect to each shard whose settings or canaries in `plan` differ from those in the plan of the `running` agent.
+    """Connect to each shard whose settings or canaries in `plan` differ from those of the `running` agent.
 
     Other shards are not tried, so an outage does not prevent a reload. Nor does a known address that is down,
     if another one works.

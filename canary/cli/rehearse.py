@@ -120,7 +120,7 @@ def rehearse_command(**options: Any) -> None:
 
     \b
     canary rehearse 2020-12-09                               a real incident; takes about a minute
-    canary rehearse 2020-12-09 --agents per-region           the same with an agent for each region, as in production
+    canary rehearse 2020-12-09 --agents per-region           the same with an agent for each region
     canary rehearse 2020-12-09 --balancer round-robin        the same behind one address
     canary rehearse 2020-12-09-good-build --json score.json  the same rollout without the fault
     canary rehearse --all                                    the whole catalogue, less than ten minutes

@@ -1,5 +1,6 @@
-"""Runs agents one after the other in one process: a signal ends the agent, or replaces it after the configuration has changed.
+"""Runs agents one after the other in one process.
 
+A signal ends the agent, or replaces it after the configuration has changed.
     SIGTERM, SIGINT    stop sending, wait for the verdicts on the last heartbeats, end; a second signal ends
                        at once
     SIGHUP             read the configuration again. If the run belongs to a terminal that was closed: end as
@@ -96,7 +97,7 @@ class AgentRunner:
         return self._reload_problem or self._secret_problem
 
     async def run(self, plan: Plan) -> bool:
-        """Do the same as `run_without_signals`, and request a reload after SIGHUP, and a stop after SIGINT or SIGTERM.
+        """Like `run_without_signals`, but request a reload after SIGHUP, and a stop after SIGINT or SIGTERM.
 
         Returns False if no agent was started, because SIGINT or SIGTERM had arrived before.
         """
@@ -151,7 +152,10 @@ class AgentRunner:
         self._stop.set()
 
     def follow_clock(self, step_s: float) -> None:
-        """Replace the agent by one with the right time, because the clock was set forward by `step_s` since its start."""
+        """Replace the agent by one with the right time.
+
+        The clock was set forward by `step_s` since its start.
+        """
         now = trio.current_time()
         if self._stop.is_set() or now < self._corrected_at + CORRECTION_EVERY_S:
             return
@@ -278,7 +282,7 @@ def _is_terminal_closed() -> bool:
 
 
 def _is_mistake(error: BaseException) -> bool:
-    """Return whether the user can correct the cause in the configuration, such as an address that is in use."""
+    """Return whether the user can correct the cause in the configuration, such as an address in use."""
     return all(isinstance(inner, UserError) and inner.exit_code == 2 for inner in innermost_errors(error))
 
 

@@ -40,8 +40,9 @@ def view_of(
     is_verbose: bool = False,
     page: Callable[[], str] = str,
 ) -> View:
-    """Return the view of an agent's events: a live screen on a terminal, otherwise lines of text; with `as_json`, lines of JSON.
+    """Return the view of an agent's events.
 
+    That is a live screen on a terminal, otherwise lines of text; with `as_json`, lines of JSON.
     Call the view once, with all events. `offset_s` is Unix time minus the agent's monotonic time. `journal`
     is named in the commands that the output suggests. `steps` are log entries from outside the agent, which
     the live screen shows among its own; entries may be added while it is shown. `is_verbose` selects the

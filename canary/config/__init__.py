@@ -1,4 +1,4 @@
-"""regions.toml: `parse` checks its text and returns a `Config`, or raises `ConfigError` with every problem in it."""
+"""regions.toml: `parse` checks it and returns a `Config`, or raises `ConfigError` with every problem."""
 
 from canary.config.addresses import ListenAddress, listen_address
 from canary.config.document import keys, parse, parse_agent

@@ -31,7 +31,7 @@ class ListenAddress(NamedTuple):
 
 
 def listen_address(text: str) -> ListenAddress:
-    """Split an address such as "127.0.0.1:9464", "[::1]:9464", "localhost:9464" or ":9464" into host and port.
+    """Split an address like "127.0.0.1:9464", "[::1]:9464", "localhost:9464" or ":9464" into host and port.
 
     A port without a colon, such as "9464", is accepted too. Raises ValueError with examples of valid
     addresses.

@@ -15,7 +15,7 @@ class ReadsKeys(Protocol):
     """The part of an alert receiver that the configuration needs."""
 
     def read(self, table: Table, /) -> Destination:
-        """Return the destination that a table `[alerts.NAME]` describes, and report its problems to the table."""
+        """Return the destination that a table `[alerts.NAME]` describes, and report its problems there."""
 
 
 Receivers = Mapping[str, ReadsKeys]

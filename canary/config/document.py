@@ -1,4 +1,4 @@
-"""Parses the configuration file into a `Config`, or reports all its errors at once, each with its key path and line.
+"""Parses the configuration into a `Config`, or reports all its errors at once, each with key path and line.
 
 The environment and the function that reads secret files are arguments, so this module does no input or
 output. Code that uses a `Config` does not check its values again.
@@ -197,7 +197,7 @@ def _sections(text: str, environ: Mapping[str, str], folder: str, *names: str) -
 
 
 def keys(text: str, drivers: Mapping[str, Capabilities]) -> "dict[str, Key]":
-    """Return the path of each key, such as `heartbeat.period`, with its description for the generated reference.
+    """Return the path of each key, such as `heartbeat.period`, with its description for the reference.
 
     The example file `text` is read with the normal parser, which records the keys that it accepts. So the
     keys of a table, such as `[shards.us-1]`, are found only if the example has such a table.

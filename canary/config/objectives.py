@@ -1,4 +1,4 @@
-"""Reads `[objectives]` and its tables `[objectives.NAME]`, and finds the objective of a shard and function."""
+"""Reads `[objectives]` and its tables `[objectives.NAME]`, and finds the objective that applies."""
 
 import re
 from collections.abc import Collection
@@ -14,7 +14,10 @@ SHARE_WORDS = 'a share, such as "99.9%"'
 
 
 def objective_for(objectives: Objectives, shard: str, function: str) -> Objectives:
-    """Return the values that apply to a function of a shard: those of `[objectives]`, replaced by each table that matches, in order."""
+    """Return the values that apply to a function of a shard.
+
+    They are those of `[objectives]`, replaced by each table that matches, in order.
+    """
     values = replace(objectives, tables=())
     for table in objectives.tables:
         matches_shard = not table.shards or shard in table.shards

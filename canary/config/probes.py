@@ -49,7 +49,10 @@ def _settings(section: Table, name: str) -> ProbeSettings:
 
 
 def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[Function, ...]:
-    """Return the functions that a shard lists, in the order of `FUNCTIONS`, each with the settings that apply to this shard."""
+    """Return the functions that a shard lists, in the order of `FUNCTIONS`.
+
+    Each has the settings that apply to this shard.
+    """
     names = [name for name in shard.texts("functions", (), "a list of names") if name != TEXT]
     names += [name for name, support in driver.functions.items() if support.is_described]
     for name in dict.fromkeys(names):
@@ -71,7 +74,10 @@ def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[
 
 
 def function_of(name: str, driver: Capabilities, probes: Probes) -> Function:
-    """Return the record of a function that the driver has, with the driver's shortest period and the settings of `[probes.NAME]`."""
+    """Return the record of a function that the driver has.
+
+    It has the driver's shortest period and the settings of `[probes.NAME]`.
+    """
     record = FUNCTIONS[name]
     given = next((table for table in probes.tables if table.name == name), ProbeSettings(name))
     default_period_s = max(record.period_s, probes.period_s, driver.functions[name].period_min_s)

@@ -77,7 +77,7 @@ def split_proxies(text: str) -> list[str]:
 def proxy_from_environment(
     url: str, variables: Mapping[str, str], schemes: Mapping[str, int] = PORTS
 ) -> Proxy | None:
-    """Return the forward proxy that the environment selects for a URL, or None if the URL is reached directly.
+    """Return the forward proxy that the environment selects for a URL, or None if it is reached directly.
 
     HTTPS_PROXY applies to `https` URLs, HTTP_PROXY to `http` URLs, and ALL_PROXY to those whose own variable
     is not set. `variables` is the result of `urllib.request.getproxies()`: `https` for HTTPS_PROXY, `no` for

@@ -149,7 +149,7 @@ class Heartbeats:
 
 @dataclass(frozen=True, slots=True)
 class Detection:
-    """Settings for failure detection: which losses and latencies are normal, and how rare false alarms must be."""
+    """The detector's settings: which losses and latencies are normal, and how rare false alarms must be."""
 
     tolerated_loss: float = 0.001
     """The share of heartbeats that may be lost without an alarm. If a healthy shard is seen to lose more, the

@@ -1,4 +1,4 @@
-"""Reads a TOML document key by key, checks each value, and collects every problem with its key path and line."""
+"""Reads TOML key by key, checks each value, and collects every problem with path and line."""
 
 import re
 import tomllib
@@ -40,7 +40,7 @@ VARIABLE = re.compile(r"[A-Z_][A-Z0-9_]*")
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """An error in the configuration file: the key, its line number (None if unknown), and how to correct it."""
+    """An error in the configuration: the key, its line number (None if unknown), and how to correct it."""
 
     path: str
     line: int | None
@@ -53,7 +53,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A description of one configuration key for the documentation: what its value must be, and its default."""
+    """Describes one configuration key for the documentation: what its value must be, and its default."""
 
     words: str
     """What its value must be, such as `a duration`."""
@@ -101,7 +101,7 @@ class Reader:
         self.problems.append(Problem(path, self.line(path), text))
 
     def expanded(self, value: Any, path: str = "") -> Any:
-        """Replace the references to environment variables in all texts of a value, which may be a table or a list.
+        """Replace references to environment variables in all texts of a value, also of a table or a list.
 
         `path` is the key of the value, such as `heartbeat.period`. A reference that cannot be replaced is
         added to `problems`.
@@ -204,7 +204,7 @@ class Table:
         return self.reader.table(value or {}, self._path_of(key))
 
     def tables(self, key: str, required: bool = True) -> list["Table"]:
-        """Return all TOML tables below `key`: for the key `regions`, for example, `[regions.us]` and `[regions.eu]`.
+        """Return all TOML tables below `key`: for `regions`, such as `[regions.us]` and `[regions.eu]`.
 
         If there is none, the method returns an empty list and, with `required`, adds an error to
         `reader.problems`.
@@ -298,7 +298,7 @@ class Table:
         return value
 
     def driver(self, key: str, default: str) -> Capabilities:
-        """Return the capabilities of the driver that `key` names, or of the driver `default` if the key is missing.
+        """Return the capabilities of the driver that `key` names, or of `default` if the key is missing.
 
         A driver that does not exist or cannot be loaded is reported, and replaced by `default`. All other
         keys of this table are then accepted, because only that driver could check them.
@@ -424,7 +424,7 @@ class Table:
         return tuple(map(Secret, urls))
 
     def url_or_secret(self, key: str, secret_only: bool = False) -> Secret:
-        """Return the URL in `key`, in the variable that `KEY_env` names, or in the file that `KEY_file` names.
+        """Return the URL in `key`, in the variable that `KEY_env` names, or the file that `KEY_file` names.
 
         With `secret_only`, `key` itself is an error. That is for URLs that anyone who knows them can use.
         """
@@ -455,8 +455,9 @@ class Table:
         return Secret("")
 
     def file(self, key: str) -> str:
-        """Return the path in `key`, joined to the folder of the configuration file, or an empty string if the key is missing.
+        """Return the path in `key`, joined to the folder of the configuration file.
 
+        It is empty if the key is missing.
         A file that cannot be read is reported, and its path is still returned.
         """
         self.note(key, "a path, as seen from this file", "")
@@ -538,7 +539,7 @@ class Table:
 
 
 def trimmed(text: str) -> str:
-    """Return the text without the spaces, line ends and byte order marks that editors add at its beginning and end."""
+    """Return the text without the spaces, line ends and byte order marks that editors add around it."""
     return text.strip("\ufeff \t\r\n\v\f")
 
 
@@ -577,7 +578,10 @@ def clean_url(text: str) -> str:
 
 
 def is_url(text: str, schemes: Collection[str] = WEB) -> bool:
-    """Return True if the text is a URL with a valid host name and one of the given schemes, by default http and https."""
+    """Return True if the text is a URL with a valid host name and one of the given schemes.
+
+    By default these are http and https.
+    """
     if re.search(r"[\x00-\x1f\x7f]", text):  # `urlsplit` removes some of these, and HTTP clients refuse them
         return False
     try:
@@ -639,8 +643,9 @@ def syntax_problem(error: tomllib.TOMLDecodeError, document: str = "") -> Proble
 
 
 def key_lines(text: str) -> dict[str, int]:
-    """Return the line of each key in a TOML text, such as `{"heartbeat.period": 12}`, because tomllib keeps no positions.
+    """Return the line of each key in a TOML text, such as `{"heartbeat.period": 12}`.
 
+    tomllib keeps no positions.
     Only table headers and lines that begin with `key =` are found. The keys of a list of tables are also
     there with the number of their table, as in `login[0].post`.
     """

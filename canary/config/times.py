@@ -1,5 +1,6 @@
-"""Reads times of day, weekdays and time zones as people, cron and Alertmanager write them: "2:30 pm", "Sat", "monday:friday".
+"""Reads times of day, weekdays and time zones as people, cron and Alertmanager write them.
 
+Examples: "2:30 pm", "Sat", "monday:friday".
 Time zones have the names of the tz database, such as `Europe/Berlin`; the error for another spelling suggests
 one. Also finds the moments at which recurring maintenance begins.
 """
@@ -132,8 +133,9 @@ def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
 
 
 def moment(text: str, now_wall: float) -> float:
-    """Convert a time with its time zone to Unix time: "2026-12-24T02:00+01:00", or "2026-12-24 2:00 Europe/Berlin".
+    """Convert a time with its time zone to Unix time.
 
+    Examples: "2026-12-24T02:00+01:00", or "2026-12-24 2:00 Europe/Berlin".
     A time without a date, such as "02:00 UTC", is the next such time after `now_wall`. Raises ValueError for
     any other text.
     """
@@ -156,8 +158,9 @@ def moment(text: str, now_wall: float) -> float:
 
 
 def weekdays(text: str) -> list[str]:
-    """Return the items of WEEKDAYS that a text names: a day such as "Sat", a range such as "friday:monday", or "weekend".
+    """Return the items of WEEKDAYS that a text names.
 
+    The text is a day such as "Sat", a range such as "friday:monday", or "weekend".
     Raises ValueError for any other text.
     """
     plain = text.strip().lower()

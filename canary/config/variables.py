@@ -1,4 +1,4 @@
-"""Replaces references to environment variables in a text of the configuration, with the syntax of a POSIX shell.
+"""Replaces references to environment variables in the configuration, with the syntax of a POSIX shell.
 
     ${NAME}            the value; the variable must be set
     ${NAME:-default}   `default` if the variable is unset or empty
@@ -61,7 +61,10 @@ def _replacement(reference: re.Match[str], environ: Mapping[str, str]) -> str:
 
 
 def without_braces(text: str, environ: Mapping[str, str]) -> str | None:
-    """Return the name of a variable that is set and that `text` refers to in a spelling that `expand` ignores, such as `$NAME`."""
+    """Return the name of a variable that is set and that `text` refers to in an ignored spelling.
+
+    `expand` ignores spellings such as `$NAME`.
+    """
     names = (match[1] or match[2] for match in OTHER_SPELLING.finditer(text))
     return next((name for name in names if name in environ), None)
 

@@ -1,5 +1,6 @@
-"""Tests whether a driver keeps its duties: one check for each duty of a `canary.drivers.Driver`, on a real server.
+"""Tests whether a driver keeps its duties, on a real server.
 
+There is one check for each duty of a `canary.drivers.Driver`.
 The checks use only the driver interface and the driver's `Capabilities`, and contain no chat protocol. The
 shard must be healthy, because a check cannot distinguish a fault of the server from one of the driver.
 """

@@ -96,7 +96,7 @@ async def sent_once(rig: Rig) -> str:
 
 
 async def unanswered(rig: Rig) -> str:
-    """Check that the driver's `send` raises SendUnanswered if the server receives a message but does not answer.
+    """Check that the driver's `send` raises SendUnanswered if the server receives a message and is silent.
 
     The error must come within 15 s.
     """
@@ -183,7 +183,7 @@ async def _becomes_true(condition: Callable[[], bool]) -> bool:
 
 
 async def nobody_there(rig: Rig) -> str:
-    """Check that the driver's `attach` raises Unreachable, and its `send` raises SendRefused, if no server listens.
+    """Check that the driver's `attach` raises Unreachable, and `send` SendRefused, if no server listens.
 
     SendRefused means that the chat server certainly did not accept the message.
     """
@@ -197,7 +197,7 @@ async def nobody_there(rig: Rig) -> str:
 
 
 async def mute_server(rig: Rig) -> str:
-    """Check that the driver's methods raise errors in time if the server accepts connections but never answers.
+    """Check that the driver's methods raise errors in time if the server accepts connections but is silent.
 
     `attach` must raise AttachError within 30 s. Within 15 s, `send` must raise SendUnanswered or SendRefused,
     and a lookup must raise LookFailed.
@@ -238,7 +238,7 @@ async def other_protocol(rig: Rig) -> str:
 
 
 async def wrong_secret(rig: Rig) -> str:
-    """Check that the driver raises Unauthorized, with a text that says what to do, if the configured secret is wrong.
+    """Check that the driver raises Unauthorized, with a text that says what to do, if the secret is wrong.
 
     Either `prepare` or `attach` must raise this error.
     """
@@ -409,7 +409,7 @@ async def strange_answers_to_a_send(rig: Rig) -> str:
 
 
 async def strange_answers_to_a_look(rig: Rig) -> str:
-    """Check that the driver's methods `stored` and `replayed` raise LookFailed if the chat server's answer is invalid.
+    """Check that the driver's `stored` and `replayed` raise LookFailed if the server's answer is invalid.
 
     Both methods look up sent messages in the chat. After an invalid answer, they must not report a message as
     missing, because canary would then report that the chat service lost it. `has_all` must not confirm a

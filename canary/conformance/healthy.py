@@ -58,7 +58,7 @@ async def prepare(rig: Rig) -> str:
 
 
 async def attach(rig: Rig) -> str:
-    """Check that every session reports its server, build and unique connection id, and when data last arrived.
+    """Check that each session reports its server, build and unique connection id, and when data last arrived.
 
     The check opens one session at each configured address. The time of the last data, `alive_at`, must be
     between the moment when the check asked the driver for the session and the present.
@@ -83,7 +83,7 @@ async def attach(rig: Rig) -> str:
 
 
 async def attached_means_watching(rig: Rig) -> str:
-    """Check that the driver's `attach` opens a session only after the server has confirmed every subscription.
+    """Check that the driver's `attach` opens a session only after the server has confirmed each subscription.
 
     The check delays the driver's requests and sends a message as soon as the session is open. This message
     must arrive.
@@ -98,7 +98,7 @@ async def attached_means_watching(rig: Rig) -> str:
 
 
 async def delivery(rig: Rig) -> str:
-    """Check that every member of a channel receives every message exactly once and intact, including its own messages.
+    """Check that every member of a channel receives every message exactly once and intact, also its own.
 
     The check sends small and large messages, with and without non-ASCII letters, on every channel.
     """
@@ -326,7 +326,7 @@ async def repeat(rig: Rig) -> str:
 
 
 async def reconnect(rig: Rig) -> str:
-    """Check that a client that disconnects and connects again receives every message that is sent from then on."""
+    """Check that a client that disconnects and connects again receives every message sent from then on."""
     sender, receiver = rig.members[0], rig.members[-1]
     async with rig.opened(sender, receiver) as driver:
         for _ in range(ROUNDS):
@@ -370,7 +370,7 @@ async def unread_session(rig: Rig) -> str:
 
 
 async def limits(rig: Rig) -> str:
-    """Check that no message is refused or lost at the rate that the driver allows in `Capabilities.limits`."""
+    """Check that no message is refused or lost at the rate the driver allows in `Capabilities.limits`."""
     allowed = rig.driver.limits
     by_users = len(rig.members) * allowed.calls_per_user_per_min / 2  # half is left for the other checks
     count = ceil(min(FULL_RATE_S * allowed.live_per_client_per_s, by_users))

@@ -72,7 +72,7 @@ def url_without_tls(url: str) -> str:
 
 
 class InterceptingNetwork:
-    """A `canary.drivers.network.Network` that can delay, change or drop the data between a driver and a server.
+    """A `canary.drivers.network.Network` that can delay, change or drop the data between driver and server.
 
     `network` makes the real connections. `urls` are the addresses of the chat; those with `https` are reached
     by TLS. The attributes control what happens to the data, and may be changed while connections are open.
@@ -146,7 +146,7 @@ class InterceptingNetwork:
         return bool(found)
 
     def spoil_of(self, said: str) -> Spoil | None:
-        """Remove and return the entry of `spoil_after` whose text the driver's data contains, or return None."""
+        """Remove and return the entry of `spoil_after` whose text the driver's data contains, or None."""
         found = next((text for text in self.spoil_after if text in said), None)
         return None if found is None else self.spoil_after.pop(found)
 
@@ -269,8 +269,9 @@ class _InterceptedStream(trio.abc.HalfCloseableStream):
         raise trio.BrokenResourceError("the connection broke")
 
     async def start_tls(self, tls: ssl.SSLContext, name: str) -> None:
-        """Encrypt the rest of the connection to the server, whose certificate must be valid for the host `name`.
+        """Encrypt the rest of the connection to the server.
 
+        Its certificate must be valid for the host `name`.
         The driver's side stays unencrypted. Raises trio.BrokenResourceError if the handshake fails.
         """
         secure = trio.SSLStream(self._stream, tls, server_hostname=name, https_compatible=True)
@@ -292,7 +293,10 @@ class _InterceptedStream(trio.abc.HalfCloseableStream):
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """The unit that a check can change or drop: a websocket frame or handshake, or, on any other stream, the bytes of one read."""
+    """The unit that a check can change or drop.
+
+    That is a websocket frame or handshake, or, on any other stream, the bytes of one read.
+    """
 
     data: bytes
     frame: Frame | None = None

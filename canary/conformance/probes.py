@@ -21,7 +21,7 @@ def driver_needs(driver: Capabilities) -> dict[str, DriverNeeds]:
 
 
 def unmet_needs(driver: Capabilities) -> list[str]:
-    """Return a clause for each action and notice that a declared function needs, and that the driver does not list."""
+    """Return a clause for each action and notice that a declared function needs and the driver lacks."""
     problems = []
     for name, needs in driver_needs(driver).items():
         for action in needs.actions - driver.actions:
@@ -32,7 +32,7 @@ def unmet_needs(driver: Capabilities) -> list[str]:
 
 
 async def probe_interface(rig: Rig) -> str:
-    """Check that a driver which declares functions implements `ProbeDriver`, and names only functions that exist.
+    """Check that a driver which declares functions implements `ProbeDriver`, and names only known functions.
 
     If it lists its `actions` and `notices`, they must include all that these functions need.
     """

@@ -1,5 +1,6 @@
-"""The test environment of the driver checks: a shard with canaries, and functions that call the driver with a timeout.
+"""The test environment of the driver checks.
 
+It has a shard with canaries, and functions that call the driver with a timeout.
 It calls the driver only through the interface in `canary.drivers`. Each call ends in a value, in an error
 that the interface allows there, or in CheckFailed.
 """
@@ -233,7 +234,7 @@ class RateLimiter:
 
 
 class Rig:
-    """The environment of the checks: the driver under test, a shard, and a canary for each of the shard's addresses.
+    """The environment of the checks: the driver under test, a shard, and a canary for each address.
 
     The canaries use a channel of their own, so they do not disturb other clients.
     """
@@ -310,7 +311,7 @@ class Rig:
 
     @asynccontextmanager
     async def tampered(self, canary: Canary) -> AsyncIterator[tuple[Driver, Canary, InterceptingNetwork]]:
-        """Open a new driver on an InterceptingNetwork, and yield the driver, a copy of `canary`, and the network.
+        """Open a new driver on an InterceptingNetwork, and yield it, a copy of `canary`, and the network.
 
         The canary's user is created first. The copy has the address without TLS, so that the network can
         change its data.
@@ -384,7 +385,7 @@ class Rig:
     async def send(
         self, driver: Driver, sender: Canary, heartbeat: Heartbeat | None = None
     ) -> AcceptedHeartbeat:
-        """Send `heartbeat`, or a new one, like `try_to_send`, but raise the DriverError instead of returning it."""
+        """Send `heartbeat`, or a new one, like `try_to_send`, but raise its DriverError."""
         sent = await self.try_to_send(driver, sender, heartbeat or self.beat(sender))
         if isinstance(sent, DriverError):
             raise sent
@@ -475,7 +476,7 @@ async def find_all(
     sent: Sequence[Heartbeat],
     never: Sequence[Heartbeat],
 ) -> frozenset[HeartbeatId]:
-    """Look up `sent` and `never` once a second until all of `sent` are found, and return all ids that were found.
+    """Look up `sent` and `never` once a second until all of `sent` are found, and return all found ids.
 
     `never` are heartbeats that were never sent; finding one raises no error. After LAG_S, raises LookFailed
     if the lookup still fails, and CheckFailed if heartbeats are still missing.

@@ -345,7 +345,7 @@ class _ReadResponse(httpx.Response):
 def decode_acknowledgement(
     response: httpx.Response, kind: type[T], chat: str, problem: Callable[[httpx.Response], str]
 ) -> T:
-    """Return the JSON body of the answer to a heartbeat, decoded as `kind`, if the chat accepted the heartbeat.
+    """Return the JSON body of the answer to a heartbeat, decoded as `kind`, if the chat accepted it.
 
     Raises SendUnanswered if that is unknown: after a server error, after 408 (the chat itself gave up waiting
     for a result), and if the body is not of type `kind`. Raises SendRefused after any other status but

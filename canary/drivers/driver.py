@@ -96,14 +96,17 @@ class WrongProtocol(AttachError):
 
 
 class SessionEnded(DriverError):
-    """Raised when an open session with the chat ends, because it was closed, broke or was silent for too long."""
+    """Raised when an open session ends, because it was closed, broke or was silent for too long."""
 
     is_orderly = False
     """Set this if the chat has closed the session in a way after which its clients reconnect."""
 
 
 class SendRefused(DriverError):
-    """Raised when a heartbeat is certainly not in the chat: the chat rejected it, or there was no connection for it."""
+    """Raised when a heartbeat is certainly not in the chat.
+
+    The chat rejected it, or there was no connection for it.
+    """
 
 
 class SenderRefused(SendRefused):
@@ -151,8 +154,9 @@ class LookImpossible(LookFailed):
 
 
 class LoginHeld(SenderRefused, LookImpossible):
-    """Raised when canary holds back a login, for `again_s` more seconds, to respect a limit or to keep an account from being locked.
+    """Raised when canary holds back a login, for `again_s` more seconds.
 
+    It does so to respect a limit or to keep an account from being locked.
     It can end an attach, a send and a lookup. What it prevents is void, and if it lasts, the agent reports
     itself as blind.
     """
@@ -173,7 +177,7 @@ class ClientFault(SessionEnded, LookImpossible):
 
 
 class NodeLeft(SessionEnded, LookImpossible):
-    """Raised by the fleet, not by a driver, when a session or a call ends because the canary changes its node.
+    """Raised by the fleet, not by a driver, when a session or call ends because the canary changes its node.
 
     The node of a shard with `address_per_node` is no longer listed, or another node has its turn. The fleet
     also raises it if the Kubernetes API fails, and the pod may be gone. What it interrupts is void.
@@ -210,7 +214,7 @@ class Part(Enum):
 
 
 class OwnFault(DriverError):
-    """Raised when a connection failed before anything was sent, and the cause may be this machine or its network.
+    """Raised when a connection failed before sending, and the cause may be this machine or its network.
 
     `part` is the place of the failure. It counts against the chat only if the agent finds no fault of its
     own. `canary.drivers.own_fault` makes this error from an error of the operating system.
@@ -321,8 +325,9 @@ class DirectSession(Session, Protocol):
     """
 
     async def pass_receipts(self, take: Callable[[Receipt], None]) -> None:
-        """Call `take` with each receipt that `receipts` would yield: the kept ones first, then each at its arrival.
+        """Call `take` with each receipt that `receipts` would yield.
 
+        The kept ones come first, then each at its arrival.
         `take` does not wait. This method raises SessionEnded as `receipts` does, and returns only after
         `stop_receipts`. If it is cancelled or stopped, later heartbeats are kept until it is called again.
         """
@@ -357,7 +362,7 @@ class Found:
 
 @runtime_checkable
 class HeartbeatSearch(Protocol):
-    """Optional interface of a driver, to find the heartbeats of other agents, whose ids this agent does not know.
+    """Optional interface of a driver, to find the heartbeats of other agents, whose ids are unknown here.
 
     Without it, an agent does not notice that none of another agent's heartbeats arrives.
     """
@@ -373,13 +378,13 @@ class HeartbeatSearch(Protocol):
 
 @runtime_checkable
 class EarlyConnection(Protocol):
-    """Optional interface of a driver that sends heartbeats over connections which the chat closes when they are idle.
+    """Optional interface of a driver that sends heartbeats over connections that the chat closes when idle.
 
     Without it, the handshake of a new connection counts as the chat's latency.
     """
 
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
-        """Make sure that `canary` has a connection for the heartbeat that is due at the monotonic time `needed_at`.
+        """Make sure that `canary` has a connection for a heartbeat due at the monotonic time `needed_at`.
 
         The fleet calls this shortly before that time if the heartbeats are far apart. Return by then, and
         raise no DriverError: the send connects again and reports what fails.
@@ -390,10 +395,13 @@ class EarlyConnection(Protocol):
 
 @runtime_checkable
 class QuickLookup(Protocol):
-    """Optional interface of a driver, to confirm in one request that no heartbeat is lost, which is the usual case."""
+    """Optional interface of a driver, to confirm in one request that no heartbeat is lost.
+
+    That is the usual case.
+    """
 
     async def has_all(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> str | None:
-        """Return the node that answered if both `Driver.stored` and `Driver.replayed` would find all these heartbeats.
+        """Return the node that answered if `Driver.stored` and `Driver.replayed` would find all of them.
 
         Return None if that is not certain; the agent then calls these two methods. Ask as `Driver.stored`
         does. Raises LookFailed if there is no usable answer.
@@ -423,7 +431,7 @@ class FurtherUsers(Protocol):
 
 
 class Driver(Protocol):
-    """Connects all canaries of one agent to one shard, for the length of the `open_driver` block that created it.
+    """Connects all canaries of one agent to one shard, during the `open_driver` block that created it.
 
     The methods are called concurrently, also for the same canary. Each call may be cancelled, and must then
     leave no task and no socket behind. The driver sets the timeouts: `attach` ends within 30 s, a send or a
@@ -496,7 +504,7 @@ class Driver(Protocol):
         ...
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
-        """Return which of these heartbeats the chat sends to a client that reconnects and asks for what it missed.
+        """Return which of these heartbeats a client gets that reconnects and asks for what it missed.
 
         Ask as `stored` does, for all messages since the Unix time `since_wall`. That is a few seconds before
         the oldest heartbeat, because the chat's clock may differ. The session of `asker` must keep receiving,
@@ -508,7 +516,7 @@ class Driver(Protocol):
 
 
 def as_direct(session: Session) -> DirectSession:
-    """Return `session` if it has `pass_receipts`, else a wrapper that implements this method with `receipts`."""
+    """Return `session` if it has `pass_receipts`, else a wrapper that implements it with `receipts`."""
     # Not `isinstance`: it is slow, and it evaluates the property `alive_at`.
     return cast(DirectSession, session) if hasattr(session, "pass_receipts") else _IteratedSession(session)
 

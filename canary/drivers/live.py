@@ -88,7 +88,7 @@ class LiveConnection(Protocol):
         ...
 
     def listen(self, on_message: Callable[[Any, Arrival], None], on_end: Callable[[], None]) -> None:
-        """Call `on_message` with each unread and each later message, and `on_end` when the connection ends."""
+        """Call `on_message` with each unread and each later message, and `on_end` at the connection's end."""
         ...
 
     def post(self, message: str | bytes) -> None:

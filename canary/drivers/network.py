@@ -64,7 +64,7 @@ XMPP remain here for programs that pass none.
 
 
 class ProxyError(UserError):
-    """Raised when a configured forward proxy cannot be used, for example because its type is not supported."""
+    """Raised when a configured forward proxy cannot be used, such as when its type is not supported."""
 
     exit_code = 2
 
@@ -144,7 +144,7 @@ class Sockets:
 
     @property
     def headers(self) -> dict[str, str]:
-        """Return the shard's configured headers, which are sent with every HTTP request and websocket handshake."""
+        """Return the shard's configured headers, sent with every HTTP request and websocket handshake."""
         headers = self._shard.headers if self._shard is not None else {}
         return {name: value.reveal() for name, value in headers.items()}
 
@@ -300,7 +300,7 @@ def address_of(url: str, ports: Mapping[str, int] = PORTS) -> tuple[str, int]:
 
 
 def is_confidential(url: str) -> bool:
-    """Return True if no other machine can read what is sent to `url`: it uses TLS, or it leads to this machine."""
+    """Return True if no other machine can read what is sent to `url`: it uses TLS, or stays on this one."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     if parts.scheme in ("https", "wss", "xmpps") or host == "localhost" or host.endswith(".localhost"):

@@ -72,8 +72,9 @@ class Drivers(Mapping[str, Capabilities]):
     def open(
         self, shard: Shard, fleet: str, period_s: float, network: Network
     ) -> AbstractAsyncContextManager[Driver]:
-        """Call `Plugin.open_driver` of the shard's driver, with the shard's proxy, headers and TLS files added to `network`.
+        """Call `Plugin.open_driver` of the shard's driver.
 
+        The shard's proxy, headers and TLS files are added to `network`.
         Logs a warning if an address of the shard has no TLS, and the `caution` of its driver.
         Raises UserError if its proxy, source addresses or TLS files cannot be used.
         """

@@ -50,7 +50,10 @@ class Rationed(SenderRefused):
 
 
 class Withheld(SenderRefused):
-    """Raised if the driver itself does not make a call, such as a deletion that would take a person's message with it."""
+    """Raised if the driver itself does not make a call.
+
+    An example is a deletion that would take a person's message with it.
+    """
 
 
 class Notice(Enum):
@@ -282,7 +285,7 @@ class Upload(Action):
 
 @dataclass(frozen=True, slots=True)
 class Download(Action):
-    """Download the file of a `Signal` into `Performed.data`, through the user's own node if the chat allows that."""
+    """Download the file of a `Signal` into `Performed.data`, through the user's own node if possible."""
 
     file: str
 
@@ -438,7 +441,7 @@ class ProbeDriver(Protocol):
         ...
 
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
-        """Delete what probes of these users created before a Unix time and did not delete, as far as the chat allows.
+        """Delete what probes of these users created before a Unix time and did not delete, where possible.
 
         That is messages and files in `channels` and in direct conversations, and the channels of
         `CreateChannel`. It must work without any record of the agent, which may have been killed. Raises
@@ -474,7 +477,7 @@ class HeartbeatRemoval(Protocol):
     """Optional interface of a driver whose chat lets canary delete its old heartbeats."""
 
     async def remove_heartbeats(self, asker: Canary, before_wall: float, others: Sequence[str] = ()) -> None:
-        """Delete this fleet's heartbeats from before a Unix time in the shard's channels, and no other message.
+        """Delete this fleet's heartbeats from before a Unix time in the shard's channels, and nothing else.
 
         Do the same in those of the channels `others` that exist, if the driver can without joining them.
         `asker` is the first canary of `Driver.prepare`. Raises DriverError if it could not finish.

@@ -1,4 +1,4 @@
-"""For drivers with probes: keeps the signals of a session until the fleet reads them, and the open sessions of each user."""
+"""Keeps the open sessions of each probing user, and their signals until the fleet reads them."""
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator

@@ -83,8 +83,9 @@ def tag_chars(sender: CanaryName, fleet: str, period_s: float) -> int:
 
 
 def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire.Recognised]:
-    """Return the heartbeats of `fleet` in a text or in a decoded JSON document, each once however many strings repeat it.
+    """Return the heartbeats of `fleet` in a text or in a decoded JSON document.
 
+    Each is returned once, however many strings repeat it.
     A heartbeat is intact if one string contains the text that was sent, also in HTML. The chat may add a
     name, markup or other messages around it. Without `verbatim` only the tag must be unchanged, for chats
     that render the text, for example as Markdown.
@@ -102,7 +103,10 @@ def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire
 
 
 def _shortened(fields: list[str]) -> Iterator[list[str]]:
-    """Yield the fields, and then ever shorter versions: without `failed`, with fewer entries of the report, and at last without `early`."""
+    """Yield the fields, and then ever shorter versions.
+
+    These come without `failed`, with fewer entries of the report, and at last without `early`.
+    """
     period, due, report, early, *_failed = fields
     yield fields
     entries = report.split(";")
@@ -135,7 +139,10 @@ def _read(tag: re.Match[str], before: str, verbatim: bool) -> wire.Recognised:
 
 
 def _possible_texts(before: str, seq: str) -> Iterator[str]:
-    """Yield the ends of `before` that may be the text of the heartbeat with this sequence number, the most likely first."""
+    """Yield the ends of `before` that may be the text of the heartbeat with this sequence number.
+
+    The most likely comes first.
+    """
     yield before
     beginning = f"heartbeat {seq}"
     if (start := before.rfind(beginning)) >= 0:

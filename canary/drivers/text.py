@@ -82,7 +82,10 @@ def unknown_error_text(body: bytes | bytearray) -> str:
 
 
 def clean_name(text: str) -> str:
-    """Return a name from the chat, such as of a node, build or connection, as one clean line of at most 253 characters."""
+    """Return a name from the chat as one clean line of at most 253 characters.
+
+    It may be that of a node, build or connection.
+    """
     return clean_text(text, NAME_CHARS_MAX)
 
 

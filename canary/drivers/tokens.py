@@ -79,7 +79,7 @@ class _Kept:
 
 
 class IssuedTokens:
-    """Gets access tokens from a shard's `token_command`, and keeps each until it expires or the chat refuses it.
+    """Gets access tokens from a shard's `token_command`, and keeps each until it expires or is refused.
 
     All times are monotonic seconds.
     """

@@ -537,7 +537,7 @@ class Datable(Protocol[Message]):
         ...
 
     async def ping(self) -> object:
-        """Send a ping, or another request that the other side answers at once, without waiting for the answer.
+        """Send a ping, or another request that the other side answers at once, and do not wait for that.
 
         Raises ConnectionClosed if the connection has ended.
         """
@@ -545,7 +545,7 @@ class Datable(Protocol[Message]):
 
 
 class Silence:
-    """Detects a connection that is open but dead: the last two pings were not answered, and no other data arrived."""
+    """Detects a connection that is open but dead: two pings in a row got no answer, and no data arrived."""
 
     __slots__ = (
         "_checked_alive_at",

@@ -1,4 +1,4 @@
-"""The records that the parts of canary exchange: facts that were observed, and findings that the judge derives from them.
+"""The records that the parts of canary exchange: observed facts, and the judge's findings.
 
 The fleet (`canary/fleet/`) creates facts, the judge (`canary/judge/`) turns them into findings, and the
 outputs read both. All records are immutable and compare by value. Fields named `at` or `..._at` are monotonic

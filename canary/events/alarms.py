@@ -254,7 +254,7 @@ _IRREVERSIBLE = frozenset({Kind.LOST, Kind.MISDELIVERED})
 
 
 def severity_of(kind: Kind) -> int:
-    """Return 0 if users are only hindered, 1 if something does not work, and 2 if the harm outlasts the failure.
+    """Return 0 if users are only hindered, 1 if something does not work, 2 if the harm outlasts the failure.
 
     A kind is much graver than another one if its severity is higher.
     """

@@ -1,4 +1,7 @@
-"""The record of something that has a trace and is neither a heartbeat nor a probe, such as an attempt to connect."""
+"""The record of something that has a trace and is neither a heartbeat nor a probe.
+
+An example is an attempt to connect.
+"""
 
 from msgspec import Struct
 

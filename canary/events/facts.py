@@ -27,7 +27,7 @@ class Stamp(Word):
 
 
 class Oracle(Word):
-    """A place to look up a missing message: the message store, or the replay of missed messages after a reconnect."""
+    """A place to look up a missing message: the store, or the replay of missed messages after a reconnect."""
 
     STORED = "stored"
     """The message store: the history of a channel."""
@@ -40,7 +40,7 @@ ORACLE_TEXTS = {Oracle.STORED: "the history", Oracle.REPLAYED: "the replay"}
 
 
 class Aspect(Word):
-    """A part of a chat service's behaviour that canary tests, such as accepting messages or keeping connections open."""
+    """A part of a chat's behaviour that canary tests, such as accepting messages or keeping sessions."""
 
     LIVE = "live"
     """Whether a heartbeat arrived in time. These trials are `Outcome` records."""
@@ -304,7 +304,10 @@ class Looked(Struct, frozen=True, gc=False):
 
 
 class Tried(Struct, frozen=True, gc=False):
-    """The result of a call to the chat that is no heartbeat: the renewal of a session, or a request to the store or the replay."""
+    """The result of a call to the chat that is no heartbeat.
+
+    That is the renewal of a session, or a request to the store or the replay.
+    """
 
     canary: CanaryName
     aspect: Aspect

@@ -106,7 +106,7 @@ class Shape(Struct, frozen=True, gc=False, cache_hash=True):
 
 
 class Labels(Struct, frozen=True, gc=False, cache_hash=True):
-    """The properties of one delivery from a sender to a receiver, such as the servers and builds at both ends.
+    """The properties of one delivery from sender to receiver, such as the servers and builds at both ends.
 
     The properties that failed deliveries have in common show where the fault is.
     """
@@ -274,7 +274,10 @@ def span_id(role: str, name: HeartbeatId) -> str:
 
 
 def is_sampled(trace_id: str, successes: float) -> bool:
-    """Return True if this trace id (32 hex digits) is in the exported share `successes` (0 to 1) of successful heartbeats."""
+    """Return True if this trace id is in the exported share of successful heartbeats.
+
+    The id has 32 hex digits, and the share `successes` is from 0 to 1.
+    """
     return int(trace_id[-14:], 16) < successes * 2**56
 
 

@@ -157,7 +157,7 @@ The verdicts of a single heartbeat have an order of their own, `WORST_FIRST` in
 
 
 class Trial(Struct, frozen=True, gc=False):
-    """The result of one test of the chat service: for example, whether it accepted a message, or found a stored one.
+    """The result of one test of the chat, such as whether it accepted a message, or found a stored one.
 
     `failed` is the kind of failure, or None if the test succeeded. Whether a message arrived at a receiver is
     reported by `Outcome` instead.
@@ -202,7 +202,7 @@ class Flag(Word):
 
 
 class Outcome(Struct, frozen=True, gc=False):
-    """The event that a heartbeat is now expected at a receiver, has arrived there, is overdue, or was missed."""
+    """The event that a heartbeat is now expected at a receiver, has arrived, is overdue, or was missed."""
 
     heartbeat: HeartbeatId
     route: Route
@@ -281,7 +281,7 @@ class SearchDue(Struct, frozen=True, gc=False):
 
 
 class RenewalDue(Struct, frozen=True, gc=False):
-    """A request to renew a session before its regular time, because it is in doubt whether clients can connect."""
+    """A request to renew a session before its regular time, because clients may be unable to connect."""
 
     canary: CanaryName
     at: float

@@ -27,7 +27,7 @@ class Timer:
         self._scope = trio.CancelScope()
 
     async def sleep_until(self, at: float) -> None:
-        """Wait until the monotonic time `at`, or until an earlier one that is passed to `wake_by` meanwhile."""
+        """Wait until the monotonic time `at`, or until an earlier one passed to `wake_by` meanwhile."""
         self._at = at
         try:
             await self._wait()

@@ -39,7 +39,10 @@ class Reach(Enum):
 
 
 class SharedStep(Enum):
-    """A step that is made once in a round, before the probes of all functions that name it and have the same period."""
+    """A step that is made once in a round.
+
+    It comes before the probes of all functions that name it and have the same period.
+    """
 
     TARGET = "target"
     """The prober sends a message to which the probes refer."""

@@ -45,7 +45,7 @@ def _zlib_format(packing: str, body: bytes) -> int:
 
 
 def text_fields(body: bytes, name: str, count_max: int) -> list[str]:
-    """Return the values of the first `count_max` JSON fields called `name`, at any depth, without parsing the body.
+    """Return the first `count_max` values of JSON fields called `name`, at any depth, without parsing.
 
     This is for a body whose sender is not verified: parsing can take thirty times its size in memory. Only
     texts of up to 255 bytes without escapes are found.

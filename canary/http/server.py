@@ -1,4 +1,4 @@
-"""A small HTTP server that runs in the agent's event loop: few connections, and strict limits of time and size."""
+"""A small HTTP server in the agent's event loop, with few connections and strict limits of time and size."""
 
 import os
 import re

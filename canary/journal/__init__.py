@@ -1,4 +1,4 @@
-"""The journal: an SQLite file in which an agent keeps heartbeats, incidents and other events that must survive a crash.
+"""The journal: an SQLite file in which an agent keeps the events that must survive a crash.
 
 Each agent writes one file, through `open_journal` and `write_journal`. Traces, alerts, reports and commands
 read it through `follow`, from other tasks or processes, each at its own pace and with its own cursor.

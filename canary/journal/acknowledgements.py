@@ -1,4 +1,4 @@
-"""The notes through which `canary ack` and a running agent exchange the open incidents and their acknowledgements."""
+"""The notes through which `canary ack` and a running agent exchange open incidents and acknowledgements."""
 
 import msgspec
 from msgspec import Struct
@@ -41,7 +41,10 @@ class OpenIncidents(Struct, frozen=True):
 
 
 def read_open_incidents(journal: Follower, now_wall: float) -> list[NamedIncident]:
-    """Return the incidents that can be acknowledged: those of the journal's agent and, while it runs, those of its peers."""
+    """Return the incidents that can be acknowledged.
+
+    They are those of the journal's agent and, while it runs, those of its peers.
+    """
     note = journal.note(OPEN_NOTE, OpenIncidents)
     of_fleet = list(note.incidents) if note and abs(now_wall - note.stored_wall) < OPEN_VALID_S else []
     listed = {name for named in of_fleet for name in named.ids}

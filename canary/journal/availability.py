@@ -77,7 +77,7 @@ def record_plan(journal: Follower, plan: DeliveryPlan, begin_wall: float) -> Non
 
 
 def is_usable_plan(name: str, plan: DeliveryPlan) -> bool:
-    """Return True if deliveries can be counted by the note with this name, which is given without its prefix."""
+    """Return True if deliveries can be counted by the note with this name, given without its prefix."""
     try:
         return isfinite(float(name)) and all(one.period_s > 0 for one in (plan, *map(plan.on, plan.faster)))
     except ValueError:
@@ -103,7 +103,10 @@ def stored_plan(journal: Follower, wall: float) -> DeliveryPlan | None:
 
 
 def _end_walls(journal: Follower) -> list[float]:
-    """Return, in order, the recorded Unix times at which runs have ended, and the time until which the last one has lasted."""
+    """Return, in order, the recorded Unix times at which runs have ended.
+
+    Also return the time until which the last one has lasted.
+    """
     log, history = journal.note(RUNS_NOTE, RunLog), journal.clock_history()
     if log is None or not log.setups or history is None:
         return []
@@ -124,7 +127,7 @@ class StoredRuns:
         return self._begin_walls[index] if index < len(self._runs) else inf
 
     def period_begin_wall(self, shard: str, wall: float) -> float:
-        """Return the begin of the heartbeats' period that contains `wall`, or `wall` itself if the plan is not known."""
+        """Return the begin of the heartbeats' period that contains `wall`, or `wall` without a known plan."""
         index = bisect_right(self._begin_walls, wall) - 1
         if index < 0:
             return wall
@@ -244,7 +247,10 @@ class Replay:
         return end_wall if end_wall <= self.runs.next_begin_wall(self._last_wall) else self._last_wall
 
     def finish(self, end_wall: float | None = None) -> Iterator[Counted]:
-        """Yield all counts that are left, as if the run had ended with its last event, or at the Unix time `end_wall`."""
+        """Yield all counts that are left.
+
+        They are counted as if the run had ended with its last event, or at the Unix time `end_wall`.
+        """
         if not self._has_events:
             return
         # Only the senders of other agents make deliveries due without an event. A short time is that in which
@@ -293,7 +299,10 @@ class _Sampled(Struct, gc=False):
 
 
 def _inferred_plan(journal: Follower, wall: float) -> DeliveryPlan:
-    """Return a plan with the receivers and the period of the heartbeats around a Unix time, and the default of all other settings."""
+    """Return a plan with the receivers and the period of the heartbeats around a Unix time.
+
+    All other settings have their default.
+    """
     deliveries: set[_StoredDelivery] = set()
     sample: list[Heartbeat] = []
     position = journal.position_at(wall) + SAMPLE // 2

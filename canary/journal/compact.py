@@ -90,8 +90,9 @@ class CompactRows:
         """By sender."""
 
     def pack(self, record: Completed, offset_s: float) -> bytes | None:
-        """Return the row for one heartbeat, or None if it needs a whole record because the server names its spans or the message.
+        """Return the row for one heartbeat, or None if it needs a whole record.
 
+        It needs one if the server names its spans or the message.
         `offset_s` is the number of seconds to add to each time.
         """
         table, heartbeat = record.arrivals, record.heartbeat

@@ -98,7 +98,7 @@ class JournalDamaged(JournalError, JournalUnwritable):
 
 
 class Database:
-    """A connection to an SQLite file that raises JournalError or JournalUnwritable in place of SQLite's exceptions."""
+    """A connection to an SQLite file that raises JournalError or JournalUnwritable for SQLite's errors."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
         self.path = path
@@ -229,7 +229,7 @@ def empty_journal() -> sqlite3.Connection:
 
 
 def file_id(path: Path) -> tuple[int, int] | None:
-    """Return the device and inode numbers of a file, which identify it, or None if there is no regular file at `path`.
+    """Return the device and inode that identify a file, or None if there is no regular file at `path`.
 
     Raises JournalError if the file system reports another error.
     """
@@ -357,7 +357,7 @@ def _has_tables_of_journal(database: sqlite3.Connection, path: Path) -> bool:
 
 @contextmanager
 def errors_of_reading(path: Path) -> Iterator[None]:
-    """Convert SQLite's exceptions in a `with` block to JournalError, or to JournalDamaged if the file is damaged.
+    """Convert SQLite's exceptions in a `with` block to JournalError, or to JournalDamaged for a damaged file.
 
     `path` is the database file that the block reads.
     """
@@ -373,7 +373,7 @@ def errors_of_reading(path: Path) -> Iterator[None]:
 
 @contextmanager
 def errors_of_writing(path: Path) -> Iterator[None]:
-    """Convert exceptions of SQLite and the operating system in a `with` block that writes the database file `path`.
+    """Convert exceptions of SQLite and the operating system in a `with` block that writes the file `path`.
 
     They become JournalDamaged if the file is damaged, and otherwise JournalUnwritable, for example if the
     disk is full.
@@ -391,7 +391,10 @@ def errors_of_writing(path: Path) -> Iterator[None]:
 
 
 def is_damage(error: Exception) -> bool:
-    """Return True if this SQLite error means that the file is damaged, and not a temporary problem such as a full disk."""
+    """Return True if this SQLite error means that the file is damaged.
+
+    A temporary problem, such as a full disk, is no damage.
+    """
     code = _code(error)
     # Python's module raises this type without a code of SQLite if a text in a row is not UTF-8.
     is_invalid_text = isinstance(error, sqlite3.OperationalError) and not code

@@ -1,4 +1,7 @@
-"""The file that one agent writes: its locks, its tables, and its replacement when it is damaged, deleted or replaced."""
+"""The file that one agent writes.
+
+That includes its locks, its tables, and its replacement when it is damaged, deleted or replaced.
+"""
 
 import fcntl
 import os
@@ -99,7 +102,7 @@ FILE_INTERVALS = FileIntervals()
 
 
 class Damage(str):
-    """A result of `JournalFile.fault` for a file that is damaged, as opposed to one that was deleted or replaced."""
+    """A result of `JournalFile.fault` for a file that is damaged, and not deleted or replaced."""
 
     __slots__ = ()
 
@@ -197,8 +200,9 @@ class JournalFile(Database):
         return Damage.of(damage) if damage else ""
 
     def shrink(self, bytes_max: int) -> None:
-        """Return the space of deleted rows to the file system if the file is well above `bytes_max`, as after its limit was lowered.
+        """Return the space of deleted rows to the file system if the file is well above `bytes_max`.
 
+        That happens after its limit was lowered.
         This rewrites the file, and needs free space of twice its new size. Without that space the file stays
         as it is.
         """

@@ -52,11 +52,11 @@ class JournalGroup:
 
     @property
     def trace_view(self) -> str:
-        """The URL of the trace viewer, with the placeholder `{trace_id}`, or an empty string if none is configured."""
+        """The URL of the trace viewer, with `{trace_id}`, or empty if none is configured."""
         return next((view for journal in self.journals if (view := journal.trace_view)), "")
 
     def find(self, name: str) -> Closed | None:
-        """Return the joined result of the heartbeat with this id or trace id, or None if no journal contains it."""
+        """Return the joined result of the heartbeat with this id or trace id, or None if there is none."""
         found: list[Closed] = []
         for journal in self.journals:
             if closed := journal.find(name):
@@ -78,13 +78,16 @@ class JournalGroup:
         return max(rows, key=lambda row: row.attempt.at, default=None)
 
     def last(self, failed_only: bool = False) -> Closed | None:
-        """Return the result of the newest heartbeat, or with `failed_only` of the newest failed one, or None."""
+        """Return the newest heartbeat's result, or with `failed_only` of the newest failed one, or None."""
         found = [closed for journal in self.journals if (closed := journal.last(failed_only))]
         newest = max(found, key=lambda closed: closed.heartbeat.due_wall, default=None)
         return newest and self.find(newest.heartbeat.id)
 
     def heartbeats_between(self, begin_wall: float, end_wall: float) -> Iterator[Closed]:
-        """Yield the result of each heartbeat that was due between two Unix times, once, with the receivers of all agents."""
+        """Yield the result of each heartbeat that was due between two Unix times.
+
+        Each comes once, with the receivers of all agents.
+        """
         # The first journal with a heartbeat yields it, so memory does not grow with their number.
         for number, journal in enumerate(self.journals):
             earlier, later = self.journals[:number], self.journals[number + 1 :]
@@ -139,7 +142,7 @@ class JournalGroup:
         return next((merged for (_, own), merged in self._ids.items() if own == name), name)
 
     def seen_by(self, incident: IncidentId) -> tuple[AgentIncident, ...]:
-        """Return what each agent has recorded about an incident, given the id under which `incidents` returns it."""
+        """Return what each agent has recorded about an incident, by the id that `incidents` returns."""
         return next((one.seen_by for one in self._merged if one.incident.id == incident), ())
 
     @cached_property
@@ -161,7 +164,10 @@ class JournalGroup:
         }
 
     def dropped(self) -> dict[str, int]:
-        """Return how many rows were deleted, skipped or never written, by the causes that `Follower.dropped` explains."""
+        """Return how many rows were deleted, skipped or never written, by cause.
+
+        `Follower.dropped` explains the causes.
+        """
         lost: dict[str, Counter[str]] = {}
         for name, journal in zip(self.names, self.journals, strict=True):
             # The union has the larger number of each cause, because a journal and its backup have lost the

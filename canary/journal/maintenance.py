@@ -1,5 +1,6 @@
-"""Keeps the maintenance windows of an agent in its journal, where commands in other processes start, plan and end them.
+"""Keeps the maintenance windows of an agent in its journal.
 
+There, commands in other processes start, plan and end them.
 `canary maintenance` writes a window to the journal, and the running agent looks for changes every two
 seconds. So they need no connection to each other, and an agent that was killed or restarted finds its windows
 again.
@@ -63,7 +64,10 @@ class SharedWindow(Struct, frozen=True):
 
 
 def agent_notes(recurring: Iterable[RecurringMaintenance], shards: Iterable[str]) -> Mapping[str, object]:
-    """Return the notes that an agent stores for `canary maintenance`: its recurring maintenance, and the names of all shards."""
+    """Return the notes that an agent stores for `canary maintenance`.
+
+    They have its recurring maintenance, and the names of all shards.
+    """
     return {RECURRING: tuple(recurring), SHARDS: tuple(shards)}
 
 

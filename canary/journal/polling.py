@@ -1,4 +1,4 @@
-"""Reads a journal again and again in a thread, for the tasks of a running agent that look for changes there."""
+"""Reads a journal again and again in a thread, for an agent's tasks that look for changes there."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -80,7 +80,7 @@ class Follower:
 
     @property
     def trace_view(self) -> str:
-        """The URL of the trace viewer, with the placeholder `{trace_id}`, or an empty string if none is configured."""
+        """The URL of the trace viewer, with `{trace_id}`, or empty if none is configured."""
         return str(self._meta("trace_view", ""))
 
     def trace_url(self, heartbeat: HeartbeatId) -> str:
@@ -93,7 +93,7 @@ class Follower:
         return float(self._meta("trace_successes", 1.0))
 
     def is_processed(self, heartbeat: HeartbeatId, cursor: str) -> bool:
-        """Return True if the reader `cursor`, such as `traces`, has processed any version of this heartbeat's result."""
+        """Return True if the reader `cursor`, such as `traces`, has handled any result of this heartbeat."""
         return (
             self._database.first(
                 (
@@ -160,7 +160,7 @@ class Follower:
         return self.note(CLOCK_NOTE, ClockHistory)
 
     def position_at(self, wall: float, after: int = 0) -> int:
-        """Return the position after which all heartbeats are stored that were due from the Unix time `wall` on.
+        """Return the position after which all heartbeats are stored that were due since the Unix time `wall`.
 
         See `positions_between`.
         """
@@ -168,8 +168,9 @@ class Follower:
         return self._bisect(wall, *ranges[0])
 
     def positions_between(self, begin_wall: float, end_wall: float, after: int = 0) -> tuple[int, int]:
-        """Return the positions after which and up to which the heartbeats are stored that were due between two Unix times.
+        """Return where the heartbeats are stored that were due between two Unix times.
 
+        They are after the first position, and up to the second.
         They are approximate, because rows are in the order in which the results became known. If the clock
         has jumped, rows with other dates may lie between them. Rows up to the position `after` are ignored.
         """
@@ -203,11 +204,14 @@ class Follower:
         return low
 
     def heartbeat_before(self, heartbeat: HeartbeatId, position: int) -> Closed | None:
-        """Return the result that this heartbeat had before the one at `position`, or None if there is none or it was pruned."""
+        """Return the result that this heartbeat had before the one at `position`.
+
+        It is None if there is none or it was pruned.
+        """
         return self._last(f"{same_heartbeat('heartbeat', '?1')} AND position < ?2", heartbeat, position)
 
     def find(self, name: str) -> Closed | None:
-        """Return the result of the heartbeat with this id or trace id, or None if it is not in the journal."""
+        """Return the result of the heartbeat with this id or trace id, or None if the journal lacks it."""
         heartbeat = name if "." in name else self._heartbeat_of(name.lower())
         return self._last(same_heartbeat("heartbeat", "?1"), heartbeat)
 
@@ -229,7 +233,7 @@ class Follower:
         return found is not None
 
     def last(self, failed_only: bool = False) -> Closed | None:
-        """Return the result of the newest heartbeat, or with `failed_only` of the newest failed one, or None."""
+        """Return the newest heartbeat's result, or with `failed_only` of the newest failed one, or None."""
         return self._last("failed OR NOT ?", failed_only)
 
     def _last(self, condition: str, *values: object) -> Closed | None:
@@ -254,13 +258,14 @@ class Follower:
         )
 
     def last_transition(self, kind: type[Transition], up_to: int) -> TransitionRow | None:
-        """Return the newest transition of the type `kind` up to the position `up_to`, or None if there is none."""
+        """Return the newest transition of the type `kind` up to the position `up_to`, or None."""
         condition = f"position <= ? AND {_any_of([kind])} ORDER BY position DESC LIMIT 1"
         return next(iter(self._transitions(condition, up_to)), None)
 
     def incident_changes(self, up_to: int, first: bool = False) -> list[TransitionRow]:
-        """Return the latest `IncidentChanged` of each incident, or with `first` the earliest, in the order of the journal.
+        """Return the latest `IncidentChanged` of each incident, or with `first` the earliest.
 
+        They are in the order of the journal.
         Rows after the position `up_to` are ignored, and so are changes about which no alert is sent because
         of maintenance.
         """
@@ -352,7 +357,10 @@ class Follower:
     def failed_probes(
         self, begin_wall: float, end_wall: float, limit: int, function: str = ""
     ) -> list[ProbeRow]:
-        """Return the last `limit` failed probes that were due between two Unix times, newest first, of one function or of all."""
+        """Return the last `limit` failed probes that were due between two Unix times, newest first.
+
+        They are those of one function, or of all.
+        """
         condition = (
             "failed AND ? IN ('', function) AND due_wall >= ? AND due_wall < ? ORDER BY position DESC LIMIT ?"
         )
@@ -471,7 +479,7 @@ class Follower:
             database.execute("DELETE FROM cursors WHERE name = ?", (name,))
 
     def waiting(self) -> dict[str, int]:
-        """Return the number of rows that each reader, such as the trace exporter, has not yet processed, by its name."""
+        """Return the number of unprocessed rows by the name of each reader, such as the trace exporter."""
         cursors = list(self._database.query("SELECT name, position, follows FROM cursors"))
         return {
             name: self._database.first(
@@ -527,7 +535,7 @@ class Follower:
         return self.notes(name, as_type).get("")
 
     def note_texts(self, prefix: str) -> dict[str, str]:
-        """Return the notes whose names begin with `prefix` as they are stored, by their names without the prefix."""
+        """Return the notes whose names begin with `prefix` as stored, by their names without it."""
         rows = self._database.query(
             "SELECT name, CAST(coalesce(value, '') AS BLOB) FROM meta WHERE substr(name, 1, ?) = ?",
             (len(prefix), prefix),

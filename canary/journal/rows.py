@@ -90,21 +90,24 @@ cost of a transaction.
 """
 
 SUMS_TABLE = """CREATE TABLE IF NOT EXISTS sums (
-    width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL, PRIMARY KEY (width_s, begin_wall))"""
+    width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL,
+    PRIMARY KEY (width_s, begin_wall))"""
 
 PROBE_TABLES = (
     """CREATE TABLE IF NOT EXISTS probes (
-    position INTEGER PRIMARY KEY AUTOINCREMENT, trace BLOB NOT NULL, function TEXT NOT NULL, due_wall REAL NOT NULL,
-    failed INTEGER NOT NULL, planned INTEGER NOT NULL, body BLOB NOT NULL)""",
+    position INTEGER PRIMARY KEY AUTOINCREMENT, trace BLOB NOT NULL, function TEXT NOT NULL,
+    due_wall REAL NOT NULL, failed INTEGER NOT NULL, planned INTEGER NOT NULL, body BLOB NOT NULL)""",
     "CREATE INDEX IF NOT EXISTS probes_by_trace ON probes (trace)",
     "CREATE INDEX IF NOT EXISTS probes_failed ON probes (position) WHERE failed",
     """CREATE TABLE IF NOT EXISTS probe_sums (
-    width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL, PRIMARY KEY (width_s, begin_wall))""",
+    width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL,
+    PRIMARY KEY (width_s, begin_wall))""",
 )
 
 ATTEMPT_TABLES = (
     """CREATE TABLE IF NOT EXISTS attempts (
-    position INTEGER PRIMARY KEY AUTOINCREMENT, trace TEXT NOT NULL, wall REAL NOT NULL, failed INTEGER NOT NULL, body BLOB NOT NULL)""",
+    position INTEGER PRIMARY KEY AUTOINCREMENT, trace TEXT NOT NULL, wall REAL NOT NULL,
+    failed INTEGER NOT NULL, body BLOB NOT NULL)""",
     "CREATE INDEX IF NOT EXISTS attempts_by_trace ON attempts (trace)",
 )
 
@@ -119,7 +122,8 @@ CREATE TABLE incidents (
 CREATE TABLE transitions (
     position INTEGER PRIMARY KEY AUTOINCREMENT, wall REAL NOT NULL, event TEXT NOT NULL, body BLOB NOT NULL);
 CREATE TABLE cursors (
-    name TEXT PRIMARY KEY, position INTEGER NOT NULL, follows TEXT NOT NULL DEFAULT 'heartbeats') WITHOUT ROWID;
+    name TEXT PRIMARY KEY, position INTEGER NOT NULL,
+    follows TEXT NOT NULL DEFAULT 'heartbeats') WITHOUT ROWID;
 CREATE TABLE meta (name TEXT PRIMARY KEY, value) WITHOUT ROWID;
 {SUMS_TABLE};
 {"; ".join(PROBE_TABLES)};

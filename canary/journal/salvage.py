@@ -165,8 +165,9 @@ _BY_POSITION: dict[str, Callable[..., Row]] = {
 
 
 def find_damage(database: sqlite3.Connection, path: Path) -> None:
-    """Raise JournalDamaged if the rows that an agent reads at its start are damaged, or if a reader has noted damage in the file.
+    """Raise JournalDamaged if the rows that an agent reads at its start are damaged.
 
+    Also raise it if a reader has noted damage in the file.
     The results of heartbeats are not checked. `path` is for the error message.
     """
     with errors_of_writing(path):
@@ -184,8 +185,9 @@ def copy_rows(
     bytes_max: int,
     last: Mapping[str, int],
 ) -> int:
-    """Copy the readable rows of a damaged journal into an empty one, newest first, until it has `bytes_max` or for COPY_S.
+    """Copy the readable rows of a damaged journal into an empty one, newest first.
 
+    Copy until it has `bytes_max` or for COPY_S.
     `old` is None if the journal cannot be read at all. `kept` are rows from the caller's memory, which are
     written too. `last` has the highest position that each table has ever had, if known, so that none is used
     twice. Returns the number of heartbeats, probes and transitions that were copied.
@@ -323,7 +325,7 @@ def _size_bytes(database: sqlite3.Connection) -> int:
 
 
 def has_lost_transaction(log: bytes, valid_frames: int) -> bool:
-    """Return True if the write-ahead log `log` contains a complete transaction behind its first `valid_frames` frames.
+    """Return True if the write-ahead log `log` has a complete transaction behind its first `valid_frames`.
 
     SQLite reads the log only up to the first damage, so it would ignore this transaction.
     """
@@ -346,7 +348,7 @@ def has_lost_transaction(log: bytes, valid_frames: int) -> bool:
 
 
 def is_remains_of_journal(first_page: bytes) -> bool:
-    """Return True if a damaged file that begins with `first_page` was a journal, and not a file of another program."""
+    """Return True if a damaged file that begins with `first_page` was a journal, and no other file."""
     # The first page of a journal lists its tables in plain text. After a power failure, a file system may
     # also leave zeros, or only the beginning of the page.
     if first_page.startswith(SQLITE_HEADER) and len(first_page) < min(

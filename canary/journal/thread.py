@@ -107,8 +107,9 @@ async def write_journal(
     *,
     limits: WriterLimits = WRITER_LIMITS,
 ) -> AsyncIterator[Callable[[Event], None]]:
-    """Run a thread that writes events to the journal, and yield a function that passes one event to it and never blocks.
+    """Run a thread that writes events to the journal.
 
+    Yields a function that passes one event to it, and never blocks.
     Alarms and incidents are on disk within milliseconds, results of heartbeats and probes within
     `limits.write_every_s`. That a heartbeat was sent is on disk within LOG_EVERY_S, in a file of its own.
     When the block ends, all passed events are written. Events are deleted at the age `keep_s`, and the oldest

@@ -136,8 +136,9 @@ class Journal(Follower):
 
     @property
     def is_summed(self) -> bool:
-        """False while older rows are still being added to the sums, a slice with each call of `append` or `maintain`.
+        """False while older rows are still being added to the sums.
 
+        Each call of `append` or `maintain` adds a slice.
         Sums that keep failing count as done, because pruning must not wait for them for ever.
         """
         return self._sum_writer.is_caught_up or self._sums_guard.fails_without_old_rows
@@ -213,8 +214,9 @@ class Journal(Follower):
         return reports
 
     def begin_run(self, at: float, setup: Setup | None = None) -> None:
-        """Store that a run begins at this monotonic time, so that readers know of a jump of the clock before its first event.
+        """Store that a run begins at this monotonic time.
 
+        So readers know of a jump of the clock before its first event.
         Without this call, the first event counts as the begin. If the disk refuses, the next transaction
         stores it. `setup` is kept for the service levels.
         """
@@ -254,7 +256,7 @@ class Journal(Follower):
         self._on_sound_file(lambda: self._despite_sums(lambda: self._append(events, lost)))
 
     def log_sent(self, sent: Sequence[Sent | SentElsewhere]) -> bool:
-        """Write to a small file that heartbeats were sent, in case the agent is killed before the next `append`.
+        """Write to a small file that heartbeats were sent, in case of a kill before the next `append`.
 
         This is much faster than `append`. Pass the same events to `append` later, or at once if the result is
         False: then the file cannot be written. Any thread may call this.
@@ -300,8 +302,9 @@ class Journal(Follower):
         return self._postponed
 
     def reserve(self, waiting: Iterable[Event | Completed]) -> None:
-        """Let the next run know of the alerts among the events that are not written: the postponed ones, and those `waiting`.
+        """Let the next run know of the alerts among the events that are not written.
 
+        These are the postponed ones, and those `waiting`.
         Call this after each attempt to write.
         """
         self._unwritten.replace(chain(self._postponed, waiting))
@@ -434,7 +437,7 @@ class Journal(Follower):
         self._file.replace(fault, kept, self._positions)
 
     def on_wall(self, at: float) -> float:
-        """Convert a time on the agent's monotonic clock to Unix time, with the same offset as the rows of this journal."""
+        """Convert the agent's monotonic time to Unix time, with the offset of this journal's rows."""
         return at + self._offset_s
 
     def unsettled(self) -> list[Unsettled]:
@@ -463,7 +466,7 @@ class Journal(Follower):
             self._keep([], heartbeats, [])
 
     def prune(self, keep_since_wall: float, bytes_max: int) -> int:
-        """Delete old rows, then the oldest ones until the file has `bytes_max`, and return how many were deleted.
+        """Delete old rows, then the oldest ones until the file has `bytes_max`, and return their number.
 
         Heartbeats, probes and transitions are old before `keep_since_wall`; sums and incidents stay for 13
         months. To reduce the size, heartbeats and probes without a failure are deleted first, then those with
@@ -545,7 +548,10 @@ class Journal(Follower):
         return self._drop(table, f"SELECT position {rows[table]} {PRUNED_AT_ONCE}")
 
     def _order_of_first(self, table: str, rows: str) -> tuple[float, float]:
-        """Return a key by which the first of these rows sorts among those of other tables, in the order in which they were written."""
+        """Return a key by which the first of these rows sorts among those of other tables.
+
+        That is the order in which they were written.
+        """
         row = self._database.first(f"SELECT position, {WALLS[table]} {rows}")
         if row is None:
             return inf, inf

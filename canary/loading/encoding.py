@@ -59,7 +59,7 @@ def read_text(path: Path, *, pipe_s: float = PIPE_S) -> str:
 
 
 def decode(data: bytes) -> str:
-    r"""Decode the content of a text file in UTF-8 or UTF-16, without its byte order mark and with `\n` line ends.
+    r"""Decode a text file in UTF-8 or UTF-16, without its byte order mark and with `\n` line ends.
 
     UTF-16 without a mark is recognised by its NUL bytes. Raises ValueError, with a text that says what to do,
     if the file has another encoding.

@@ -88,7 +88,7 @@ class RunningAvailability:
         return self._window(shard).stale_at(periods)
 
     def recent(self, now: float) -> list[Counted]:
-        """Return the counts of the last `window_s` seconds in which all deliveries have arrived or are overdue.
+        """Return the counts of the last `window_s` seconds in which all deliveries arrived or are overdue.
 
         There are none if nothing was counted for as long before the time `now`.
         """
@@ -153,7 +153,7 @@ def share_text(share: float | None) -> str:
 
 
 def unwatched_text(availability: Availability) -> str:
-    """Return a clause to append, such as `; 12% not watched`, or an empty text if all deliveries were watched."""
+    """Return a clause to append, such as `; 12% not watched`, or an empty text if all were watched."""
     return f"; {percent(availability.unwatched_share)} not watched" if availability.unwatched else ""
 
 

@@ -1,5 +1,6 @@
-"""Keeps the present state of each probed function, for the live screen, the live page, `canary status` and the metrics.
+"""Keeps the present state of each probed function.
 
+It serves the live screen, the live page, `canary status` and the metrics.
 A function is `ok` only while each of its probers has a current result and all of these worked.
 """
 
@@ -133,7 +134,10 @@ def incident_state(incidents: Iterable[FailureRecord]) -> str:
 
 
 def shown_state(incidents: Iterable[Incident]) -> str:
-    """Return the state to show for these open incidents: that of their functions that still fail, or else `recovering`."""
+    """Return the state to show for these open incidents.
+
+    It is that of their functions that still fail, or else `recovering`.
+    """
     failing = [part for incident in incidents for part in incident.open_parts if part.is_failing]
     return incident_state(failing) if failing else RECOVERING
 
@@ -150,7 +154,10 @@ def are_late(parts: Collection[Incident]) -> bool:
 
 
 def failure_text(probed: Probed) -> str:
-    """Return why a probe failed or was not judged: its remedy, its first failed step, or the reason of a result. Else an empty text."""
+    """Return why a probe failed or was not judged.
+
+    That is its remedy, its first failed step, or the reason of a result. Else an empty text.
+    """
     texts = [probed.remedy, failed_step_text(probed)]
     texts += [seen.reason or seen.failed.value for seen in probed.observations if seen.failed]
     texts += [seen.reason for seen in probed.observations if not seen.is_judged]

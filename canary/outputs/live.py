@@ -1,4 +1,4 @@
-"""Keeps the present state of the chat, as far as an agent's events show it, for the live screen and the live page.
+"""Keeps the present state of the chat, as far as an agent's events show it, for the live screen and page.
 
 Every event of the agent passes through `LiveState.observe`, so that it must cost microseconds.
 """
@@ -400,7 +400,7 @@ class LiveState:
         return sorted(nodes - set(self.sessions.values()) - {""})
 
     def reach(self) -> float | None:
-        """Return the availability of the last 10 s, from 0 to 1, or None if no delivery was due and watched."""
+        """Return the availability of the last 10 s, from 0 to 1, or None if nothing was due and watched."""
         return total(self.availability.recent(self.now)).share
 
     def leaked(self, shard: str) -> float:
@@ -409,7 +409,7 @@ class LiveState:
         return (None if leaks is None else leaks.ratio(self.now)) or 0.0
 
     def cells(self) -> dict[MatrixPlace, float | None]:
-        """Return the share of heartbeats, 0 to 1, that arrived in time, for each pair of accepting and delivering node.
+        """Return the share of heartbeats, 0 to 1, that arrived in time, by accepting and delivering node.
 
         The share is None if there is no current result, as in `rates`.
         """
@@ -419,7 +419,7 @@ class LiveState:
         }
 
     def rates(self) -> dict[MatrixPlace, Rate | None]:
-        """Return the number of missing heartbeats and of all heartbeats, for each pair of accepting and delivering node.
+        """Return the number of missing heartbeats and of all heartbeats, by accepting and delivering node.
 
         Only the last five heartbeats of each route are included. The value is None if the senders or the
         receivers have no session, or if their last result is stale.

@@ -1,4 +1,4 @@
-"""Collects the metrics of a running agent, serves them and the live page over HTTP, and pushes them to a collector.
+"""Collects an agent's metrics, serves them and the live page over HTTP, and pushes them to a collector.
 
 Besides the agent's events it measures how late the event loop wakes, the backlog of the journal's readers,
 and the CPU time and memory of the process.

@@ -1,5 +1,6 @@
-"""Arranges deliveries between nodes as a table: a row for each node that accepted, a column for each that delivered.
+"""Arranges deliveries between nodes as a table.
 
+It has a row for each node that accepted, a column for each that delivered.
 The live screen, a spot check, the live page and reports all show this table. In a large one, the nodes
 that fail come first. Those without room share a row or a column, which shows the worst of their results.
 """

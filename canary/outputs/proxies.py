@@ -26,7 +26,10 @@ def proxy_to(url: str) -> Proxy | None:
 
 
 def with_proxy(reason: str, proxy: Proxy | None) -> str:
-    """Return the reason of a failed request with its forward proxy, if it used one, because that may be the cause."""
+    """Return the reason of a failed request with its forward proxy, if it used one.
+
+    The proxy may be the cause.
+    """
     return reason if proxy is None else f"{reason}; sent through the proxy {proxy}"
 
 
@@ -43,7 +46,7 @@ def httpx_proxy(proxy: Proxy | None, tls: ssl.SSLContext | None) -> httpx.Proxy 
 
 
 def grpc_proxy_options(url: str) -> list[tuple[str, str | int]]:
-    """Return the options that make a gRPC channel to `url` use the forward proxy from the environment variables.
+    """Return the options that make a gRPC channel to `url` use the forward proxy of the environment.
 
     If these variables select no proxy for the URL, the options make the channel connect directly. Raises
     UnusableProxy if the proxy is not an `http` proxy, because gRPC supports no other type.

@@ -45,7 +45,7 @@ def channel_words(value: str) -> str:
 
 
 def property_words(conjunction: Conjunction) -> tuple[str, ...]:
-    """Return the words of a briefing for each condition that is not about a place, such as `larger than 4 kB`."""
+    """Return the words of a briefing for each condition other than a place, such as `larger than 4 kB`."""
     words = []
     for key, value in conjunction:
         if key == "channel":
@@ -128,7 +128,10 @@ _PHRASES = {
 
 
 def exact_words(conjunction: Conjunction, kind: Kind, noun: str) -> str:
-    """Return `noun` with all conditions, such as `messages larger than 4 kB, accepted on node a and received on node b`."""
+    """Return `noun` with all conditions.
+
+    An example is `messages larger than 4 kB, accepted on node a and received on node b`.
+    """
     if not conjunction:
         return f"all {noun}"
     phrases = _UNMEASURED if kind is Kind.UNMEASURED else _PHRASES[ASPECTS[kind]]

@@ -43,7 +43,10 @@ def kind_text(kind: Kind) -> str:
 
 
 def incident_label(incident: Incident) -> str:
-    """Return the kind of an incident in capitals, with a function that is probed: `LOST`, or `UNDELIVERED typing (ticket)`."""
+    """Return the kind of an incident in capitals, with a function that is probed.
+
+    Examples: `LOST`, or `UNDELIVERED typing (ticket)`.
+    """
     function = "" if incident.function == TEXT else f" {one_line(incident.function)}"
     if further := len(incident.functions) - 1:
         function += f" and {further} more"
@@ -67,7 +70,10 @@ def subject_word(incident: Incident) -> str:
 
 
 def counted(kind: Kind) -> str:
-    """Return the word that follows a share, as in `5% missing`: `missing` for UNDELIVERED, else the kind's own name."""
+    """Return the word that follows a share, as in `5% missing`.
+
+    It is `missing` for UNDELIVERED, else the kind's own name.
+    """
     return "missing" if kind is Kind.UNDELIVERED else kind.value
 
 
@@ -77,7 +83,7 @@ def kinds_text(kinds: Sequence[Kind]) -> str:
 
 
 def extra_clauses(incident: Incident) -> list[str]:
-    """Return additional facts about an incident as short texts, such as `also late` or `the reason given: "timeout"`.
+    """Return further facts about an incident, such as `also late` or `the reason given: "timeout"`.
 
     They are the less severe kinds of failure, the error message of the chat server, and the maintenance
     during which the incident occurred. The list may be empty.
@@ -127,7 +133,7 @@ def printable(text: str) -> str:
 
 
 def json_text(value: Any) -> str:
-    r"""Return a value as JSON with only printable characters, so that no terminal or line reader acts upon any.
+    r"""Return a value as JSON with only printable characters, on which no terminal or line reader acts.
 
     The other characters are written as escapes such as `\u009b`. A lone surrogate, which JSON cannot hold,
     becomes `?`.
@@ -173,7 +179,7 @@ def scope_text(scope: Scope, kind: Kind, function: str = TEXT) -> str:
 
 
 def route_text(route: Route, kind: Kind) -> str:
-    """Return `sender -> receiver`, or one name if this kind of failure concerns one canary, as a refused send does."""
+    """Return `sender -> receiver`, or one name if this kind concerns one canary, like a refused send."""
     alone = ASPECTS[kind] in (Aspect.SEND, *NOUNS) and route.sender == route.receiver
     return route.sender if alone else f"{route.sender} -> {route.receiver}"
 
@@ -184,7 +190,10 @@ def rate_text(rate: Rate) -> str:
 
 
 def rates_text(scope: Scope, kind: Kind) -> str:
-    """Return the failure rates inside and outside of `scope`, such as `missing inside 100% (16/16), outside 0% (0/56)`."""
+    """Return the failure rates inside and outside of `scope`.
+
+    An example is `missing inside 100% (16/16), outside 0% (0/56)`.
+    """
     return f"{scope_rate_text(scope, kind)}, outside {rate_text(scope.outside)}"
 
 
@@ -275,7 +284,7 @@ def moment_text(wall: float) -> str:
 
 
 def statistics_lines(incident: Incident) -> list[str]:
-    """Return the evidence behind an incident's briefing: all explanations, the failure rates and the lookups."""
+    """Return the evidence behind an incident's briefing: all explanations, failure rates and lookups."""
     if incident.node_ticket:  # no test need have failed
         return extra_clauses(incident)
     lines = [
@@ -323,7 +332,7 @@ EXAMPLES_MAX = 3
 
 
 def audit_lines(incident: Incident) -> list[str]:
-    """Return one line about the lookups of the heartbeats that did not arrive live, or no line if there were none.
+    """Return one line about the lookups of the heartbeats that did not arrive live, if there were any.
 
     Example: `of those missing live, not stored 0% (0/16), not replayed 100% (16/16)`.
     """

@@ -1,4 +1,4 @@
-"""Counts two numbers over time, such as arrived and expected messages, and draws their ratio as a row of bars."""
+"""Counts two numbers over time, such as arrived and expected messages, and draws their ratio as bars."""
 
 from array import array
 from collections.abc import Sequence
@@ -32,7 +32,7 @@ class RatioWindow:
         return len(self._sums) // 2
 
     def put(self, at: float, part: float, whole: float) -> None:
-        """Add two numbers to the two sums of this object, for example 9 arrived messages (`part`) of 10 (`whole`).
+        """Add two numbers to the two sums, for example 9 arrived messages (`part`) of 10 (`whole`).
 
         Each time step of `step_s` seconds has its own sums. The numbers are added to the step that contains
         the time `at`, unless it is more than `length_s` seconds older than the newest step.
@@ -45,7 +45,7 @@ class RatioWindow:
         self._sums[place + 1] += whole
 
     def ratio(self, now: float) -> float | None:
-        """Return the sum of all `part` values, divided by the sum of all `whole` values, which were passed to `put`.
+        """Return the sum of all `part` values, divided by the sum of all `whole` values of `put`.
 
         Values that are older than `length_s` seconds at the time `now` are left out. The result is None if
         the second sum is zero.
@@ -55,7 +55,7 @@ class RatioWindow:
         return sum(sums[0::2]) / whole if whole else None
 
     def ratios(self, now: float, count: int) -> list[float | None]:
-        """Return the ratio of `part` to `whole`, the values passed to `put`, for each of the last `count` time steps.
+        """Return the ratio of `part` to `whole` of `put`, for each of the last `count` time steps.
 
         A step has `step_s` seconds. The step that contains the time `now` comes last. The ratio is None for a
         step without data.

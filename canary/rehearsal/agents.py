@@ -1,4 +1,4 @@
-"""Plays a scenario with one agent process for each region, as in production, and scores what they reported together.
+"""Plays a scenario with an agent process for each region, as in production, and scores their joint report.
 
 Each agent judges the deliveries to its own region. The score counts the deliveries of all agents, and also
 tests what each of them reported alone.

@@ -1,4 +1,4 @@
-"""Reads the fault catalogue, a TOML file: how each fault is injected, and how the fleet is expected to report it.
+"""Reads the fault catalogue, a TOML file: how each fault is injected, and how the fleet must report it.
 
 This module only parses; `play_catalogue.py` plays the faults. The file has no steps that undo a fault,
 because a deploy is always rolled back and a fault from outside is always healed.
@@ -99,7 +99,7 @@ class Times:
     resolve_hold_s: float
 
     def fit(self, config: Config) -> Config:
-        """Return a copy of `config` with the time settings of this object, such as the interval between messages."""
+        """Return a copy of `config` with these time settings, such as the period of heartbeats."""
         heartbeat = replace(
             config.heartbeat,
             period_s=self.period_s,
@@ -186,7 +186,7 @@ def deployed_regions(step: ScenarioStep, regions: Sequence[str]) -> Iterable[str
 
 @dataclass(frozen=True, slots=True)
 class Catalogue:
-    """The faults that `canary rehearse --all` injects, and the time settings of the agent that must detect them."""
+    """The faults that `canary rehearse --all` injects, and the time settings of the detecting agent."""
 
     times: Times
     faults: tuple[InjectedFault, ...]
@@ -210,7 +210,7 @@ class Catalogue:
         return "".join(f"| {' | '.join(row)} |\n" for row in (heads, ["---"] * len(heads), *rows))
 
     def only(self, names: Sequence[str]) -> "Catalogue":
-        """Return a copy of this list with only the faults that have these names, or with all if `names` is empty.
+        """Return a copy of this list with only the faults with these names, or with all if `names` is empty.
 
         Raises ConfigError if a name is unknown.
         """

@@ -115,7 +115,10 @@ class RunningCluster:
         return tuple(Entry(node, at.url, at.seen_from, node) for node, at in nodes.items())
 
     def config_text(self, config: Config) -> str:
-        """Return `config`, a result of `fit`, as the text of a regions.toml, so that another process can monitor this cluster."""
+        """Return `config`, a result of `fit`, as the text of a regions.toml.
+
+        With it, another process can monitor this cluster.
+        """
         lines = [f'fleet = "{config.fleet}"']
         lines += _section("heartbeat", config.heartbeat)
         lines += _section("detection", config.detection)
@@ -137,8 +140,9 @@ class RunningCluster:
         codes: tuple[int, ...] = (0,),
         observe: Callable[[ClusterEvent], None] = lambda _: None,
     ) -> list[ClusterEvent]:
-        """Run a command of the cluster, such as `order("fault", "kill", "us-east-1")`, and return the events that it printed.
+        """Run a command of the cluster, such as `order("fault", "kill", "us-east-1")`.
 
+        Returns the events that it printed.
         `observe` is called with each event as soon as it is printed. Raises ClusterError if the exit code is
         not in `codes`.
         """

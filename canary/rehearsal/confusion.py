@@ -1,5 +1,6 @@
-"""Scores the plays of the fault catalogue, and counts them in a confusion matrix: injected faults against reported ones.
+"""Scores the plays of the fault catalogue, and counts them in a confusion matrix.
 
+The matrix has injected faults against reported ones.
 This module is pure: the fleet's reports and the cluster's own log go in, scores come out. A page is false if
 its incident opens while no fault is active (before the first effect of the fault, or after its healing), or
 on a shard that the fault does not touch.
@@ -107,7 +108,7 @@ class FaultScore(msgspec.Struct, frozen=True):
 
 
 class CatalogueScore(msgspec.Struct, frozen=True):
-    """The result of the rehearsal of a catalogue: one result for each fault, and a table of all kinds of failure.
+    """A rehearsed catalogue: one result for each fault, and a table of all kinds of failure.
 
     The table shows how often each injected kind was reported correctly or as another kind.
     """
@@ -165,7 +166,7 @@ def _count(rows: dict[str, dict[str, int]], row: str, column: str) -> None:
 
 
 def is_expected(fault: InjectedFault, incident: Incident) -> bool:
-    """Return True if the reported incident has the kind, place and reason that are expected after this fault."""
+    """Return True if the reported incident has the kind, place and reason expected after this fault."""
     return not _differences(_expected(fault)[0], incident)
 
 

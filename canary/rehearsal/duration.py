@@ -10,7 +10,10 @@ WITHIN_PERIODS = 2
 
 
 def reported_duration_s(incidents: Sequence[Incident]) -> float | None:
-    """Return the time from the first failure of these incidents to their last one; None if one has no last failure."""
+    """Return the time from the first failure of these incidents to their last one.
+
+    It is None if one has no last failure.
+    """
     ends = [incident.last_failure_wall for incident in incidents]
     if not ends or None in ends:
         return None
@@ -74,7 +77,7 @@ def _failed_walls(fault: InjectedFault, truth: GroundTruth, begin: float, end: f
 def duration_failures(
     reported_s: float | None, true_s: tuple[float, float] | None, period_s: float
 ) -> list[str]:
-    """Return a sentence if the reported duration is more than `WITHIN_PERIODS` periods outside the true one."""
+    """Return a sentence if the reported duration is over `WITHIN_PERIODS` periods outside the true one."""
     if reported_s is None or true_s is None:
         return []
     shortest_s, longest_s = true_s

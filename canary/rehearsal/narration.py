@@ -34,7 +34,7 @@ def step_text(step: ScenarioStep) -> str:
 
 
 def wait_text(step: ScenarioStep) -> str:
-    """Describe the wait before a step, such as `waiting for 7 s`, or return an empty string if it is short."""
+    """Describe the wait before a step, such as `waiting for 7 s`, as an empty string if it is short."""
     return f"waiting for {step.wait_s:g} s" if step.wait_s >= WAIT_MIN_S else ""
 
 

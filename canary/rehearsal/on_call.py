@@ -1,4 +1,4 @@
-"""Receives the alerts of a rehearsal on this machine, so that it can show what a person on call would have read."""
+"""Receives the alerts of a rehearsal on this machine, to show what a person on call would have read."""
 
 import os
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""Plays a scenario: starts a cluster and an agent, runs the timed steps, and scores what the agent reported."""
+"""Plays a scenario: starts cluster and agent, runs the timed steps, and scores what the agent reported."""
 
 import shlex
 import sys

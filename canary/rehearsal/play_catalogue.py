@@ -141,8 +141,9 @@ class _PlayQueue:
         self.clusters = 0
 
     def take(self, shape: ClusterShape | None = None) -> tuple[int, InjectedFault] | None:
-        """Remove the next fault from the queue, and return it with its index in the list of results, or None if none is left.
+        """Remove the next fault from the queue, and return it with its index in the list of results.
 
+        Return None if none is left.
         If `shape` is given, only faults for a cluster of that shape are considered.
         """
         for play in self.left:
@@ -189,7 +190,7 @@ def _has_recovered(record: PlayRecord) -> bool:
 
 
 def journal_path(work: Path, number: int, fault: str) -> Path:
-    """Return the path in `work` of the journal for the fault with the index `number` in the list of results."""
+    """Return the path in `work` of the journal for the fault with the index `number` among the results."""
     return work / f"{number:03d}-{fault}" / "journal.sqlite"
 
 
@@ -231,7 +232,10 @@ def _show(rehearsal: CatalogueRehearsal, number: int, fault: InjectedFault, stat
 
 
 class _FleetState:
-    """The agent's present state in the rehearsal of one fault: attached canaries, deliveries and reported incidents."""
+    """The agent's present state in the rehearsal of one fault.
+
+    It has attached canaries, deliveries and reported incidents.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self.changes: list[IncidentChanged] = []
@@ -387,7 +391,7 @@ class _FaultPlay:
 
 
 def _healing_orders(fault: InjectedFault) -> list[tuple[str, ...]]:
-    """Return the cluster commands that undo a fault, each as a tuple of words, such as `("fault", "heal")`."""
+    """Return the cluster commands that undo a fault, as tuples of words, such as `("fault", "heal")`."""
     # `rollback` undoes the last deploy in each region.
     deploys = Counter(
         region for step in fault.steps for region in deployed_regions(step, fault.cluster.regions)

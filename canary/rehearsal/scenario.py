@@ -1,6 +1,7 @@
-"""Reads scenario files: an incident in TOML, as timed steps on a test cluster and the reports that are expected of the fleet.
+"""Reads scenario files.
 
-This module only parses; `play.py` runs the steps.
+Each is an incident in TOML, with timed steps on a test cluster and the reports that are expected of the
+fleet. This module only parses; `play.py` runs the steps.
 """
 
 import tomllib
@@ -19,7 +20,7 @@ MOVING_S = 30.0
 
 
 class ClusterShape(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The size of a cluster: its regions, the number of nodes in each, and the build that they run at first."""
+    """The size of a cluster: its regions, the number of nodes in each, and their first build."""
 
     regions: Annotated[list[str], msgspec.Meta(min_length=1)]
     nodes: Annotated[int, msgspec.Meta(ge=1)]
@@ -84,7 +85,7 @@ def _named(fields: set[str]) -> str:
 
 
 class ExpectedReach(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The expected share of receivers that get a message in time: `at`, with a tolerance of plus or minus `give`.
+    """The expected share of receivers that get a message in time: `at`, plus or minus `give`.
 
     Example: with `at` = 0.7 and `give` = 0.1, every share from 0.6 to 0.8 is correct.
     """

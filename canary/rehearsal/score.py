@@ -337,8 +337,9 @@ def _exposure(truth: GroundTruth, build: str) -> tuple[list[str], float | None, 
 
 
 def _last_faulty(nodes: Sequence[ClusterNodeEvent], shard: str, scenario: Scenario) -> float | None:
-    """Return the Unix time at which the shard's last node with the faulty build went out of service, or None if none did.
+    """Return the Unix time at which the shard's last node with the faulty build went out of service.
 
+    It is None if none did.
     `nodes` has the starts and stops of all nodes.
     """
     build = _deployed_build(scenario)

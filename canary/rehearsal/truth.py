@@ -82,7 +82,7 @@ class ClusterNodeEvent:
 
 @dataclass(frozen=True, slots=True)
 class OutsideFault:
-    """The start or the end of a fault that was injected from outside the nodes, such as a broken network link.
+    """The start or end of a fault that was injected from outside the nodes, such as a broken network link.
 
     `what` is `fault` or `heal`. `target` is a node, a region or a link between regions.
     """
@@ -134,7 +134,10 @@ class ClientFailure:
 
 @dataclass(frozen=True, slots=True)
 class GroundTruth:
-    """What a cluster really did, from its own logs: deliveries, changes of nodes, injected faults, and failures of clients."""
+    """What a cluster really did, from its own logs.
+
+    That is deliveries, changes of nodes, injected faults, and failures of clients.
+    """
 
     deliveries: tuple[OwedDelivery, ...]
     nodes: tuple[ClusterNodeEvent, ...]
@@ -142,7 +145,7 @@ class GroundTruth:
     failures: tuple[ClientFailure, ...] = ()
 
     def withheld_walls(self, shards: Collection[str]) -> list[float]:
-        """Return the Unix times at which these shards accepted a message that they then did not deliver to a user."""
+        """Return the Unix times at which these shards accepted a message that then did not reach a user."""
         return [
             delivery.accepted_wall
             for delivery in self.deliveries
@@ -196,7 +199,7 @@ class _SubscribedPeriod:
 
 
 def read_truth(directory: Path, deadline_s: float) -> GroundTruth:
-    """Read the log of each node in `directory`, and return which messages the cluster delivered and which it did not.
+    """Read the log of each node in `directory`, and return which messages were delivered and which not.
 
     A missing delivery counts as withheld only if a websocket of the user stayed open for `deadline_s`
     seconds.

@@ -91,7 +91,7 @@ class MemoryChat:
         self.store = MemoryStore()
 
     def authenticate(self, api_key: str | None, token: str | None) -> str | None:
-        """Return the id of the user to whom an access token belongs, or None if the token has administrator rights.
+        """Return the id of the user of an access token, or None if the token has administrator rights.
 
         Raises Refusal if the API key or the token is invalid.
         """
@@ -163,7 +163,7 @@ class MemoryChat:
         return {"total_unread_count": sum(self.store.unread(user).values())}
 
     def announce(self, node: MemoryNode, user: str) -> None:
-        """Report that a user has connected to `node`, to the clients that follow the presence of one of its channels."""
+        """Report that a user has connected to `node`, to the clients that follow presence in its channels."""
         followers = [
             held
             for held in self._network.sockets(node.shard)

@@ -137,7 +137,7 @@ class MemoryNetwork:
     async def restart(
         self, name: str, down_s: float, build: Build | None = None, code: int | None = 1001
     ) -> None:
-        """Restart the node `name`: close its websockets, keep it down for `down_s` seconds, and start it again.
+        """Restart the node `name`: close its websockets, keep it down for `down_s`, and start it again.
 
         `code` is the close code of the websockets; None cuts the connections instead. The node then runs
         `build`; None keeps the current one.
@@ -177,7 +177,7 @@ class MemoryNetwork:
         return self._chats[node.shard]
 
     def chance(self, *key: object) -> Random:
-        """Return a random number generator for one decision of a test, such as whether a certain message is lost.
+        """Return a random number generator for one decision of a test, such as whether a message is lost.
 
         The arguments are any values that identify the decision, such as `chance("loss", message_id)`. The
         same values and the same seed of the test give the same numbers.
@@ -218,7 +218,7 @@ class MemoryNetwork:
                 self._nursery.start_soon(held.say, event, after_s)
 
     def publish(self, origin: MemoryNode, cid: str, event: Mapping[str, Any]) -> None:
-        """Deliver the event of a message that `origin` accepted to all clients that watch the channel `cid`."""
+        """Deliver the event of a message that `origin` accepted to all that watch the channel `cid`."""
         user = event["message"]["user"]["id"]
         earlier = origin.held.pop(user, None)
         if origin.build.swapped and earlier is None:

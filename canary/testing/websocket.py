@@ -84,7 +84,7 @@ class MemorySocket:
         self._writing = trio.Lock()
 
     async def serve(self) -> None:
-        """Answer the client's messages, as a chat server does, until one side closes this simulated websocket."""
+        """Answer the client's messages, as a chat server does, until one side closes this websocket."""
         self.node.sockets.append(self)
         try:
             await self._converse()

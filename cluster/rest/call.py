@@ -1,4 +1,7 @@
-"""An authenticated REST request, and what all calls do with one: find the user and the channel, and cause events."""
+"""An authenticated REST request, and what all calls do with one.
+
+They find the user and the channel, and cause events.
+"""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -114,7 +117,10 @@ class Call:
         return event
 
     async def notify(self, user: str, channel: Channel, kind: str, /, **fields: Any) -> None:
-        """Send the event `notification.<kind>` to every websocket of a user, whether it watches the channel or not."""
+        """Send the event `notification.<kind>` to every websocket of a user.
+
+        The websocket need not watch the channel.
+        """
         document = self.node.view.channel_document(channel, user)
         event = self.event(channel, f"notification.{kind}", channel=document, **fields)
         await self.node.fan_out(LiveEvent(event, addressee=user))

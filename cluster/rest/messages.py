@@ -190,7 +190,7 @@ async def get_messages(call: Call) -> Document:
 
 
 def _log_read(call: Call, message_id: str, stored_ids: Container[str]) -> None:
-    """Write to the delivery log that a client has asked for a message by its id, and whether it is missing."""
+    """Note in the delivery log that a client has asked for a message by id, and whether it is missing."""
     call.node.log.write("ask", message=message_id)
     if message_id not in stored_ids:
         call.node.log_omission(message_id, "read")
@@ -207,7 +207,7 @@ async def get_replies(call: Call) -> Document:
 
 
 async def search(call: Call) -> Document:
-    """Return the messages, newest first, that contain every word of `query` in the channels that pass a filter."""
+    """Return the messages with every word of `query` in the channels that pass a filter, newest first."""
     query = call.body.get("query")
     if not query:
         conditions = section(call.body, "message_filter_conditions")

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Draws a trace as Jaeger's query API tells it, for a terminal: `curl -s JAEGER/api/traces/ID | python3 picture.py`.
+"""Draws a trace of Jaeger's query API in a terminal.
 
+Use: `curl -s JAEGER/api/traces/ID | python3 picture.py`.
 One line for each span, below the one that it belongs to: service, span, how long it took, what came of it.
 Only Python.
 """

@@ -695,16 +695,20 @@ def table(certified: Sequence[Certified]) -> Table:
 
 
 FOOTNOTES = """\
-hb: heartbeats of the affected route since the fault began; add the pause allowance for the time in seconds. s: seconds since
-the fault began, in total. Figures in heartbeats are of settled rounds, T = 1 s, 0.1 % tolerated, a page budget of 30 days.
+hb: heartbeats of the affected route since the fault began; add the pause allowance for the time in seconds.
+s: seconds since the fault began, in total.
+Figures in heartbeats are of settled rounds, T = 1 s, 0.1 % tolerated, a page budget of 30 days.
 15  36 routes of one shard that loses 0.03 %; a stall holds up one route for a second on average.
-19  An undeclared restart: a receiver hears nothing for 1 to 8 s, and its session is known to have ended only when it has
-    another. Simulated with the real ledger, which counts silence only if the session has shown a sign of life since. So no
-    extra tolerance is needed, and a live session that receives nothing still pages within three heartbeats.
+19  An undeclared restart: a receiver hears nothing for 1 to 8 s, and its session is known to have ended
+    only when it has another. Simulated with the real ledger, which counts silence only if the session has
+    shown a sign of life since. So no extra tolerance is needed, and a live session that receives nothing
+    still pages within three heartbeats.
     If a shard loses 0.1 % for days, its tolerated loss rises to three times that.
-20  Three nodes; at a random moment a function is lost, refused, unanswered or altered: at a node, between nodes or everywhere.
+20  Three nodes; at a random moment a function is lost, refused, unanswered or altered:
+    at a node, between nodes or everywhere.
 21  Pages in one budget, which is shortened to 500 rounds. Functions fail twice as often as they may.
-22  The faults of 20, from a fix at a random moment. A session must be idle for 90 s before it can show one."""
+22  The faults of 20, from a fix at a random moment. A session must be idle for 90 s
+    before it can show one."""
 
 
 @click.command()

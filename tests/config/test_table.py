@@ -395,8 +395,11 @@ def test_a_value_in_place_of_a_table_is_one_error():
 
 
 def test_a_shard_that_its_own_region_does_not_watch_would_have_no_sender():
-    text = changed("[shards.east]", "[shards.west]\nregion = 'east'\napi_key = 'k'\nsecret_env = 'EAST_SECRET'\n"
-                   "nodes = { west-1 = 'http://a' }\n[shards.east]")  # fmt: skip
+    text = changed(
+        "[shards.east]",
+        "[shards.west]\nregion = 'east'\napi_key = 'k'\nsecret_env = 'EAST_SECRET'\n"
+        "nodes = { west-1 = 'http://a' }\n[shards.east]",
+    )
     assert problems(text) == [
         "line 4: shards.west: its own region does not watch it, "
         "so no test client would send; add it to regions.east.watches"
@@ -713,40 +716,91 @@ MAIL = 'kind = "email"\nserver = "a:25"\nsender = "a@b.c"\nto = ["a@b.c"]\n'
 @pytest.mark.parametrize(
     ("lines", "mistake"),
     [
-        ('kind = "pagerduty"\nrouting_key_env = "TOKEN"', "alerts.x.routing_key_env: must be 32 letters and digits: the integration key"),
-        ('kind = "pagerduty"\nrouting_key_env = "PAGER"\nseverity = "page"', "alerts.x.severity: must be one of critical, error, warning, info"),
-        (MAIL.replace("a:25", "a"), 'alerts.x.server: "a" is not an address; write it like "smtp.example.com:587"'),
-        (MAIL.replace("a:25", "a:99999"), 'alerts.x.server: "a:99999" is not an address; write it like "smtp.example.com:587"'),
+        (
+            'kind = "pagerduty"\nrouting_key_env = "TOKEN"',
+            "alerts.x.routing_key_env: must be 32 letters and digits: the integration key",
+        ),
+        (
+            'kind = "pagerduty"\nrouting_key_env = "PAGER"\nseverity = "page"',
+            "alerts.x.severity: must be one of critical, error, warning, info",
+        ),
+        (
+            MAIL.replace("a:25", "a"),
+            'alerts.x.server: "a" is not an address; write it like "smtp.example.com:587"',
+        ),
+        (
+            MAIL.replace("a:25", "a:99999"),
+            'alerts.x.server: "a:99999" is not an address; write it like "smtp.example.com:587"',
+        ),
         (MAIL.replace('["a@b.c"]', "[]"), "alerts.x.to: is empty"),
-        (MAIL.replace('["a@b.c"]', '["On Call a@b.c"]'), 'alerts.x.to: "On Call a@b.c" is not an address; write it like "oncall@example.com"'),
+        (
+            MAIL.replace('["a@b.c"]', '["On Call a@b.c"]'),
+            'alerts.x.to: "On Call a@b.c" is not an address; write it like "oncall@example.com"',
+        ),
         (MAIL + 'password_env = "TOKEN"', "alerts.x.user: missing: the password needs a user name"),
         (MAIL + 'user = "me"', "alerts.x.user: needs its password: give `password_env` or `password_file`"),
-        (MAIL + 'user = "me"\npassword_env = "TOKEN"\ntls = "none"', "alerts.x.tls: must not be none with a `user`"),
-        ('kind = "heartbeat"\nurl = "http://a"\nfail = "fail"', 'alerts.x.fail: must begin with a slash, such as "/fail"'),
-        ('kind = "heartbeat"\nurl = "http://a"\ninterval = "500ms"', "alerts.x.interval: must not be shorter than the period of heartbeats"),
-        (MAIL.replace('"a@b.c"\nto', '"a b@c"\nto'), 'alerts.x.sender: "a b@c" is not an address; write it like "oncall@example.com"'),
+        (
+            MAIL + 'user = "me"\npassword_env = "TOKEN"\ntls = "none"',
+            "alerts.x.tls: must not be none with a `user`",
+        ),
+        (
+            'kind = "heartbeat"\nurl = "http://a"\nfail = "fail"',
+            'alerts.x.fail: must begin with a slash, such as "/fail"',
+        ),
+        (
+            'kind = "heartbeat"\nurl = "http://a"\ninterval = "500ms"',
+            "alerts.x.interval: must not be shorter than the period of heartbeats",
+        ),
+        (
+            MAIL.replace('"a@b.c"\nto', '"a b@c"\nto'),
+            'alerts.x.sender: "a b@c" is not an address; write it like "oncall@example.com"',
+        ),
         ('kind = "pager"', "alerts.x.kind: must be one of alertmanager, webhook, slack"),
         ('url = "http://a"', "alerts.x.kind: missing"),
-        ('kind = "alertmanager"', "alerts.x.url: missing: give `url`, or `url_env` or `url_file` where it is a secret"),
+        (
+            'kind = "alertmanager"',
+            "alerts.x.url: missing: give `url`, or `url_env` or `url_file` where it is a secret",
+        ),
         ('kind = "alertmanager"\nurls = []', "alerts.x.urls: is empty"),
         ('kind = "alertmanager"\nurl = "http://a"\nexpires = "3m"', "alerts.x.expires: must be at least 4m"),
-        ('kind = "alertmanager"\nurls = ["http://a", "am:9093"]', 'alerts.x.urls: "am:9093" is not a URL; write it like "https://chat.example.com"'),
+        (
+            'kind = "alertmanager"\nurls = ["http://a", "am:9093"]',
+            'alerts.x.urls: "am:9093" is not a URL; write it like "https://chat.example.com"',
+        ),
         ('kind = "alertmanager"\nurl = "http://a"\nurls = ["http://b"]', "alerts.x.url: unknown key"),
-        ('kind = "alertmanager"\nurl = "http://a"\ntoken = "t"', "alerts.x.token: a secret must not be in this file; use `token_env` or `token_file`"),
-        ('kind = "alertmanager"\nurl = "http://a"\ntoken_env = "LINES"', "alerts.x.token_env: must be of ASCII letters and signs, on one line"),
-        ('kind = "alertmanager"\nurl = "http://a"\nuser = "me"', "alerts.x.user: needs its password: give `token_env` or `token_file`"),
-        ('kind = "webhook"\nurl = "http://a"', "alerts.x.secret: missing secret: give either `secret_env` or `secret_file`"),
-        ('kind = "webhook"\nurl = "http://a"\nsecret_env = "TOKEN"', (
-'alerts.x.secret_env: must be at least 24 bytes in base64; make one with: '
-'echo "whsec_$(openssl rand -base64 32)"'
-)),
-        ('kind = "slack"\nurl = "https://chat.example.com/services/hush"', "alerts.x.url: a secret must not be in this file; use `url_env` or `url_file`"),
+        (
+            'kind = "alertmanager"\nurl = "http://a"\ntoken = "t"',
+            "alerts.x.token: a secret must not be in this file; use `token_env` or `token_file`",
+        ),
+        (
+            'kind = "alertmanager"\nurl = "http://a"\ntoken_env = "LINES"',
+            "alerts.x.token_env: must be of ASCII letters and signs, on one line",
+        ),
+        (
+            'kind = "alertmanager"\nurl = "http://a"\nuser = "me"',
+            "alerts.x.user: needs its password: give `token_env` or `token_file`",
+        ),
+        (
+            'kind = "webhook"\nurl = "http://a"',
+            "alerts.x.secret: missing secret: give either `secret_env` or `secret_file`",
+        ),
+        (
+            'kind = "webhook"\nurl = "http://a"\nsecret_env = "TOKEN"',
+            (
+                "alerts.x.secret_env: must be at least 24 bytes in base64; make one with: "
+                'echo "whsec_$(openssl rand -base64 32)"'
+            ),
+        ),
+        (
+            'kind = "slack"\nurl = "https://chat.example.com/services/hush"',
+            "alerts.x.url: a secret must not be in this file; use `url_env` or `url_file`",
+        ),
         ('kind = "slack"\nurl_env = "TOKEN"', "alerts.x.url_env: its content is not a URL"),
         ('kind = "heartbeat"\nurl = "hook"', 'alerts.x.url: "hook" is not a URL; write it like'),
         ('kind = "slack"\nurl_env = "CHAT"\nuser = "me"', "alerts.x.user: unknown key"),
     ],
     ids=str,
-)  # fmt: skip
+)
 def test_an_invalid_alert_destination_is_one_error_without_secrets(lines: str, mistake: str):
     (found,) = mistakes(f"[alerts.x]\n{lines}\n")
     assert found.startswith(mistake)

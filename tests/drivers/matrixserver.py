@@ -23,7 +23,8 @@ CHAT = replace(SHARD, driver=CAPABILITIES, options=OPTIONS)
 
 
 METHODS = {
-    "GET": r"/account/whoami|/sync|/joined_rooms|/directory/room/.+|/rooms/[^/]+/(messages|event/.+|state/m.room.canonical_alias)",
+    "GET": r"/account/whoami|/sync|/joined_rooms|/directory/room/.+|"
+    r"/rooms/[^/]+/(messages|event/.+|state/m.room.canonical_alias)",
     "POST": r"/login|/refresh|/account/password|/createRoom|/join/.+",
     "PUT": r"/rooms/[^/]+/send/.+",
 }

@@ -23,7 +23,7 @@ from canary.drivers import stream
 CAPABILITIES = replace(stream.CAPABILITIES, name="pigeon", options=(Option("loft", "Where they live."), Option("ring", "", "red")))
 def open_driver(*given):
     return given
-"""
+"""  # noqa: E501 - a line of another language
 REGIONS = """
 [regions.east]
 watches = ["east"]

@@ -9,7 +9,8 @@ IS_ON_SCREEN = """
 """
 OVERHANG = """
 [...document.querySelectorAll('main *')]
-  .filter(e => e.getBoundingClientRect().right > innerWidth + 0.5 && !e.closest('.wide') && !e.closest('.segment'))
+  .filter(e => e.getBoundingClientRect().right > innerWidth + 0.5)
+  .filter(e => !e.closest('.wide') && !e.closest('.segment'))
   .map(e => e.outerHTML.slice(0, 80))
 """
 

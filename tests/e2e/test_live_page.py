@@ -36,7 +36,8 @@ The test prints the time and does not fail by it.
 """
 VIOLATIONS = """
 axe.run(document, {runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"]})
-  .then(found => found.violations.map(one => one.id + ": " + one.nodes.map(node => node.html.slice(0, 120)).join(" | ")))
+  .then(found => found.violations.map(
+    one => one.id + ": " + one.nodes.map(node => node.html.slice(0, 120)).join(" | ")))
 """
 
 

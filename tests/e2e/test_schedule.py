@@ -222,7 +222,7 @@ awk '$5 != home && $5 !~ "^/(proc|sys|dev)" {print $5}' home="$0" /proc/self/mou
     while read -r place; do mount -o remount,bind,ro "$place" || true; done
 cd "$0"
 exec setpriv --reuid 10001 --regid 10001 --clear-groups --no-new-privs --bounding-set=-all --inh-caps=-all "$@"
-"""
+"""  # noqa: E501 - a line of another language
 """Runs a command in a mount namespace where only the first argument can be written, as a user without any
 privilege.
 """

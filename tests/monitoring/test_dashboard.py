@@ -51,7 +51,9 @@ NOT_ON_THE_DASHBOARD = {
     "canary.function.recovering": "for rules of the operator; the panel of probes shows the recovery",
     "canary.runbook.info": "for the links of the alerting rules",
     "canary.stalls": "their duration is shown",
-    "canary.collection.pause": "a detail for profiling; a pause that delays the agent is a stall, which is shown",
+    "canary.collection.pause": (
+        "a detail for profiling; a pause that delays the agent is a stall, which is shown"
+    ),
 }
 
 

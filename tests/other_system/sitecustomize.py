@@ -20,11 +20,13 @@ for library in ("asyncio", "click", "trio", "urllib.request", "uuid", "zoneinfo"
     importlib.import_module(library)
 
 ONLY_LINUX = {
-    os: "sched_(?!yield)|eventfd|timerfd|pidfd|memfd|EFD_|MFD_|TFD_|O_(TMPFILE|PATH|DIRECT$|NOATIME)|pipe2|fdatasync"
+    os: "sched_(?!yield)|eventfd|timerfd|pidfd|memfd|EFD_|MFD_|TFD_|"
+    "O_(TMPFILE|PATH|DIRECT$|NOATIME)|pipe2|fdatasync"
     "|posix_f|getrandom|.*xattr|splice|copy_file_range|[gs]etres[ug]id|unshare|setns",
     select: "epoll|EPOLL",
     signal: "SIG(RT|PWR|STKFLT|POLL|CLD)|pidfd|sigwaitinfo|sigtimedwait",
-    socket: "SO_(PASS|PEER|PRIORITY|MARK|DOMAIN|PROTOCOL|INCOMING)|TCP_(CORK|QUICKACK|KEEPIDLE|USER_TIMEOUT|INFO|DEFER)"
+    socket: "SO_(PASS|PEER|PRIORITY|MARK|DOMAIN|PROTOCOL|INCOMING)|"
+    "TCP_(CORK|QUICKACK|KEEPIDLE|USER_TIMEOUT|INFO|DEFER)"
     "|SOCK_(CLOEXEC|NONBLOCK)|MSG_(MORE|ERRQUEUE|FASTOPEN)|AF_(NETLINK|PACKET)",
     time: "CLOCK_(BOOTTIME|TAI)|pthread_getcpuclockid",
 }

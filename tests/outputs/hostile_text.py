@@ -151,7 +151,10 @@ def one_of_each() -> list[Event]:
         "3f2a", node="us-east-1", earlier=(EarlierSend(1.0, SendAnswer.ACCEPTED, node="us-east-1"),)
     )
     return [
-        *(Attached(name, 10.0, node, "good-1", "c1") for name, node in ((NEAR, "us-east-1"), (FAR, "us-east-2"), (SENDER, "us-east-1"))),
+        *(
+            Attached(name, 10.0, node, "good-1", "c1")
+            for name, node in ((NEAR, "us-east-1"), (FAR, "us-east-2"), (SENDER, "us-east-1"))
+        ),
         sent(),
         Resumed(of, 100.0),
         Measured(100.0, 1.0, (counted(99.0, Availability(1, 1, 1, 1)),), ()),
@@ -203,7 +206,7 @@ def one_of_each() -> list[Event]:
         incident_changed(),
         replace(incident_changed(Change.UPDATED, reason="more nodes"), incident=rejected),
         Detached(FAR, 110.0, "connection refused", violation=True),
-    ]  # fmt: skip
+    ]
 
 
 def hostile_events(text: str) -> list[Event]:

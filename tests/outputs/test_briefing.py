@@ -104,7 +104,14 @@ INCIDENTS = {
     "one address: new sessions are deaf": failure(EVERYWHERE, pattern=Pattern(Form.NEW_DEAF), deploys=()),
     "one address: full": failure(EVERYWHERE, Kind.UNREADABLE, pattern=Pattern(Form.NEW_REFUSED), deploys=()),
     "locked out": failure(EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, reason="HTTP 429", deploys=()),
-    "past: an outage after a slowdown": failure(EVERYWHERE, Kind.LATE, also=(Kind.DETACHED,), episodes=SLOW_THEN_DOWN, deliveries=Rate(18, 36), resolved_wall=ONSET + 75),
+    "past: an outage after a slowdown": failure(
+        EVERYWHERE,
+        Kind.LATE,
+        also=(Kind.DETACHED,),
+        episodes=SLOW_THEN_DOWN,
+        deliveries=Rate(18, 36),
+        resolved_wall=ONSET + 75,
+    ),
     "past: its end is in doubt": failure(ONE_NODE, has_paused=True, last_failure_wall=ONSET + 20),
     "past: the test client may have moved": failure(
         scope("receiver=door-2"), Kind.DETACHED, resolved_wall=ONSET + 75, unobserved=Unobserved.MOVED
@@ -112,40 +119,76 @@ INCIDENTS = {
     "past: the agent has closed the failing sessions": failure(
         scope("session=old"), resolved_wall=ONSET + 75, unobserved=Unobserved.RESTARTED
     ),
-    "two test users behind one address": failure(Scope((*scope("receiver=door-2").rules, *scope("receiver=door-1").rules), NOTHING), Kind.DETACHED),
-    "two nodes in turn": failure(Scope((*scope("receiver.node=us-3", inside=Rate(8, 16)).rules, *ONE_NODE.rules), NOTHING), Kind.DETACHED, resolved_wall=ONSET + 75),
-    "one node is down, and the others fail too": failure(Scope((), NOTHING), Kind.UNACKED, outages=(Outage("us", ("us-1",), 3, False),), current=ALL, deploys=()),
-    "past: an account is no longer tested": failure(scope("user=u7"), users=FailingUsers(("u7",), 24, untested=("u7",)), resolved_wall=ONSET + 75),
+    "two test users behind one address": failure(
+        Scope((*scope("receiver=door-2").rules, *scope("receiver=door-1").rules), NOTHING), Kind.DETACHED
+    ),
+    "two nodes in turn": failure(
+        Scope((*scope("receiver.node=us-3", inside=Rate(8, 16)).rules, *ONE_NODE.rules), NOTHING),
+        Kind.DETACHED,
+        resolved_wall=ONSET + 75,
+    ),
+    "one node is down, and the others fail too": failure(
+        Scope((), NOTHING),
+        Kind.UNACKED,
+        outages=(Outage("us", ("us-1",), 3, False),),
+        current=ALL,
+        deploys=(),
+    ),
+    "past: an account is no longer tested": failure(
+        scope("user=u7"), users=FailingUsers(("u7",), 24, untested=("u7",)), resolved_wall=ONSET + 75
+    ),
     "pods: one has left": failure(ONE_NODE, left_nodes=("us-2",), resolved_wall=ONSET + 75),
     "too few nodes": failure(
         Scope((), NOTHING), Kind.UNCONNECTABLE, coverage=NodeCoverage("us", ("us-2",), 3), is_ticket=True
     ),
-    "pods: one keeps crashing": failure(Scope((), NOTHING), Kind.DETACHED, restarting=("us-2",), is_ticket=True),
+    "pods: one keeps crashing": failure(
+        Scope((), NOTHING), Kind.DETACHED, restarting=("us-2",), is_ticket=True
+    ),
     "federation: one direction": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=4),
-    "federation: resolved": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=3, resolved_wall=ONSET + 75),
+    "federation: resolved": failure(
+        A_TO_B, topology=FEDERATED, stored=FOUND, stranded=3, resolved_wall=ONSET + 75
+    ),
     "federation: both directions, late": failure(BOTH_WAYS, Kind.LATE, topology=FEDERATED),
     "federation: the receiver's homeserver has them": failure(A_TO_B, topology=FEDERATED, stored=FOUND),
     "federation: no place yet": failure(Scope((), NOTHING), topology=FEDERATED, stored=NOTHING),
-    "federation: a homeserver is down": failure(ONE_NODE, Kind.DETACHED, topology=FEDERATED, outages=(Outage("us", ("us-2",), 3, False),)),
+    "federation: a homeserver is down": failure(
+        ONE_NODE, Kind.DETACHED, topology=FEDERATED, outages=(Outage("us", ("us-2",), 3, False),)
+    ),
     "remote rooms: nothing arrives": failure(EVERYWHERE, topology=REMOTE_ROOMS, stored=NOTHING),
     "remote rooms: refused": failure(EVERYWHERE, Kind.REJECTED, topology=REMOTE_ROOMS),
-    "remote rooms: the own server is down": failure(EVERYWHERE, Kind.DETACHED, topology=REMOTE_ROOMS, outages=ALL_DOWN),
+    "remote rooms: the own server is down": failure(
+        EVERYWHERE, Kind.DETACHED, topology=REMOTE_ROOMS, outages=ALL_DOWN
+    ),
     "build: after a deploy": failure(FAN_OUT, deliveries=Rate(8, 36), deploys=(deploy("us-2", 1),)),
     "build: resolved": failure(FAN_OUT, deliveries=Rate(8, 36), resolved_wall=ONSET + 75),
     "build: on all nodes": failure(EVERYWHERE, deploys=ROLLOUT),
     "build: works on other nodes": failure(ONE_NODE, deploys=ROLLOUT),
     "build: on five nodes": failure(scope("sender.build=b2", senders=FIVE_NODES)),
-    "down: a shard of three nodes": failure(EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, also=(Kind.UNACKED,)),
-    "down: a shard of one node": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", NODES[:1], 1, True),)),
-    "down: a shard of five nodes": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", FIVE_NODES, 5, True),)),
-    "down: a shard without names of nodes": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", (), 0, True),)),
-    "down: one node": failure(ONE_NODE, Kind.DETACHED, outages=(Outage("us", ("us-2",), 3, False),), deliveries=Rate(5, 9)),
-    "down: as seen from one region": failure(scope("receiver.region=eu shard=us", "shard=us"), Kind.DETACHED, outages=ALL_DOWN),
+    "down: a shard of three nodes": failure(
+        EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, also=(Kind.UNACKED,)
+    ),
+    "down: a shard of one node": failure(
+        EVERYWHERE, Kind.DETACHED, outages=(Outage("us", NODES[:1], 1, True),)
+    ),
+    "down: a shard of five nodes": failure(
+        EVERYWHERE, Kind.DETACHED, outages=(Outage("us", FIVE_NODES, 5, True),)
+    ),
+    "down: a shard without names of nodes": failure(
+        EVERYWHERE, Kind.DETACHED, outages=(Outage("us", (), 0, True),)
+    ),
+    "down: one node": failure(
+        ONE_NODE, Kind.DETACHED, outages=(Outage("us", ("us-2",), 3, False),), deliveries=Rate(5, 9)
+    ),
+    "down: as seen from one region": failure(
+        scope("receiver.region=eu shard=us", "shard=us"), Kind.DETACHED, outages=ALL_DOWN
+    ),
     "effect: no lookup yet": failure(FAN_OUT, stored=NOTHING),
     "effect: not all are stored": failure(FAN_OUT, stored=Rate(1, 4)),
     "effect: still searched": failure(FAN_OUT, stored=Rate(0, 4), unfound=2),
     "effect: a long error": failure(EVERYWHERE, Kind.DETACHED, reason=LONG_ERROR),
-    "effect: other kinds, in maintenance": failure(EVERYWHERE, also=(Kind.LATE, Kind.STALE), maintenance="new disks"),
+    "effect: other kinds, in maintenance": failure(
+        EVERYWHERE, also=(Kind.LATE, Kind.STALE), maintenance="new disks"
+    ),
     "scope: unknown": failure(Scope((), NOTHING)),
     "scope: a part of one node": failure(scope("receiver.node=us-2", inside=Rate(5, 100))),
     "scope: between nodes": failure(scope("same_node=no")),
@@ -155,19 +198,34 @@ INCIDENTS = {
     "scope: an unnamed build": failure(scope("receiver.build=unknown")),
     "scope: two explanations": failure(scope("size=large", "sender.node=us-2")),
     "scope: other regions": failure(scope("shard=us same_region=no"), Kind.LATE),
-    "scope: a link that is cut both ways": replace(failure(Scope(scope("receiver.region=eu shard=us").rules + scope("receiver.region=us shard=eu").rules, NOTHING), Kind.DETACHED), shards=("eu", "us")),
-    "scope: a build that is gone, without a known deploy": failure(scope("sender.build=b2", senders=("us-1",)), withdrawn_builds=("b2",)),
-    "scope: two faults on two shards": replace(failure(Scope(ONE_NODE.rules + FAN_OUT.rules, NOTHING)), shards=("eu", "us")),
+    "scope: a link that is cut both ways": replace(
+        failure(
+            Scope(
+                scope("receiver.region=eu shard=us").rules + scope("receiver.region=us shard=eu").rules,
+                NOTHING,
+            ),
+            Kind.DETACHED,
+        ),
+        shards=("eu", "us"),
+    ),
+    "scope: a build that is gone, without a known deploy": failure(
+        scope("sender.build=b2", senders=("us-1",)), withdrawn_builds=("b2",)
+    ),
+    "scope: two faults on two shards": replace(
+        failure(Scope(ONE_NODE.rules + FAN_OUT.rules, NOTHING)), shards=("eu", "us")
+    ),
     "function: at one node": failure(ONE_NODE, function="typing"),
     "function: between nodes": failure(scope("same_node=no"), function="edit"),
     "function: from one node to the others": failure(scope("sender.node=a same_node=no"), function="edit"),
     "function: from one node": failure(scope("sender.node=a"), function="push"),
     "function: on one build": failure(FAN_OUT, function="reaction"),
-    "function: a part is refused": failure(scope("sender.node=a", inside=Rate(3, 6)), Kind.REJECTED, function="login"),
+    "function: a part is refused": failure(
+        scope("sender.node=a", inside=Rate(3, 6)), Kind.REJECTED, function="login"
+    ),
     "function: a leak": failure(ONE_NODE, Kind.MISDELIVERED, function="member_removed"),
     "function: not measured": failure(EVERYWHERE, Kind.UNMEASURED, function="edit"),
     "function: of a later version": failure(EVERYWHERE, function="polls"),
-}  # fmt: skip
+}
 
 
 def whole(*briefings: Briefing) -> str:

@@ -137,7 +137,10 @@ def test_the_live_screen_shows_text_as_text(text):
 
 def canaries(text: str) -> list[Canary]:
     names = (SENDER, NEAR, FAR)
-    return [with_text(Canary(name, "us-east", "us-east", "http://127.0.0.1:1", sends=name == SENDER), text) for name in names]  # fmt: skip
+    return [
+        with_text(Canary(name, "us-east", "us-east", "http://127.0.0.1:1", sends=name == SENDER), text)
+        for name in names
+    ]
 
 
 @thorough

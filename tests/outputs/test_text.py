@@ -123,7 +123,11 @@ ENDS = (("sender.node", "a"), ("receiver.node", "b"))
         (Kind.MISDELIVERED, ENDS, "messages accepted on node a and received on node b"),
         (Kind.UNMEASURED, ENDS, "messages sent to node a and expected on node b"),
         (Kind.REJECTED, (("sender.build", "x"),), "messages sent to build x"),
-        (Kind.REJECTED, (("sender.node", "a"), ("sender.region", "eu")), "messages sent to node a from region eu"),
+        (
+            Kind.REJECTED,
+            (("sender.node", "a"), ("sender.region", "eu")),
+            "messages sent to node a from region eu",
+        ),
         (Kind.UNACKED, (("text", "unicode"),), "messages with letters beyond ASCII"),
         (Kind.UNACKED, (("session", "old"),), "messages from sessions older than a minute"),
         (Kind.UNACKED, (("session", "new"),), "messages from sessions younger than a minute"),
@@ -131,11 +135,15 @@ ENDS = (("sender.node", "a"), ("receiver.node", "b"))
         (Kind.UNACKED, (("receiver", "a-1"),), "messages from the test client a-1"),
         (Kind.DETACHED, (("sender.node", "a"),), "sessions on node a"),
         (Kind.DETACHED, (*ENDS[:1], ("receiver.node", "a")), "sessions on node a"),
-        (Kind.DETACHED, (("session", "old"), ("sender.region", "eu")), "sessions older than a minute from region eu"),
+        (
+            Kind.DETACHED,
+            (("session", "old"), ("sender.region", "eu")),
+            "sessions older than a minute from region eu",
+        ),
         (Kind.DETACHED, (("receiver", "a-1"),), "sessions of the test client a-1"),
         (Kind.DETACHED, (), "all sessions"),
     ],
-)  # fmt: skip
+)
 def test_the_description_of_a_scope_depends_on_the_kind_of_failure(kind, conjunction, words):
     assert conjunction_text(conjunction, kind) == words
 

@@ -32,7 +32,10 @@ def offered() -> Iterator[str]:
 
 
 def parameters(thing: Any) -> dict[str, inspect.Parameter]:
-    """Return the parameters of a callable by name. Empty if it is no callable, or if Python has no signature for it."""
+    """Return the parameters of a callable by name.
+
+    Empty if it is no callable, or if Python has no signature for it.
+    """
     if isinstance(thing, EnumType | NewType):
         return {}  # its signature belongs to Python, and differs between versions
     try:

@@ -31,7 +31,8 @@ http_ports = {{ {PORT} }}
 https_ports = {{}}
 http_interfaces = {{ "{HOST}" }}
 http_default_host = "{DOMAIN}"
-modules_enabled = {{ "disco", "http", "mam", "ping", "register_ibr", "roster", "saslauth", "smacks", "version", "websocket" }}
+modules_enabled = {{ "disco", "http", "mam", "ping", "register_ibr", "roster",
+    "saslauth", "smacks", "version", "websocket" }}
 modules_disabled = {{ "s2s" }}
 authentication = "internal_hashed"
 allow_registration = true

@@ -38,13 +38,15 @@ DATABASE = "127.0.22.40"
 
 def config_of(urls: dict[str, str], place: Path) -> str:
     more = {
-        "synapse": f'driver = "matrix"\nsecret_env = "SYNAPSE"\nsessions = "{place / "sessions"}"\nusers = 24\n',
+        "synapse": f'driver = "matrix"\nsecret_env = "SYNAPSE"\nsessions = "{place / "sessions"}"\n'
+        "users = 24\n",
         "centrifugo": (
             f'driver = "centrifugo"\nsecret_env = "CENTRIFUGO"\naudience = "{AUDIENCE}"\n'
             f'issuer = "{ISSUER}"\nusers = 24\n'
         ),
     } | {
-        name: f'driver = "xmpp"\nsecret_env = "XMPP"\ndomain = "{name}.test"\nca_file = "{place / "ca.pem"}"\n'
+        name: f'driver = "xmpp"\nsecret_env = "XMPP"\ndomain = "{name}.test"\n'
+        f'ca_file = "{place / "ca.pem"}"\n'
         for name in XMPP
     }
     shards = "".join(

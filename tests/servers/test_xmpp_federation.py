@@ -26,7 +26,8 @@ run_as_root = true
 data_path = {data}
 log = {{ info = "*console" }}
 interfaces = {{ "{host}" }}
-modules_enabled = {{ "dialback", "disco", "mam", "ping", "register_ibr", "roster", "saslauth", "smacks", "version" }}
+modules_enabled = {{ "dialback", "disco", "mam", "ping", "register_ibr", "roster",
+    "saslauth", "smacks", "version" }}
 authentication = "internal_hashed"
 allow_registration = true
 c2s_require_encryption = false

@@ -101,7 +101,7 @@ MUTE = """
         require "util.presence".recalc_resource_map(prosody.bare_sessions[session.username .. "@" .. session.host])
     end
 end
-"""
+"""  # noqa: E501 - a line of another language
 """A command for prosody's shell: the session with this id gets no more messages."""
 
 

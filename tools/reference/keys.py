@@ -116,9 +116,13 @@ WORDS = {
         "Its sessions last for ten periods if `renew` is shorter."
     ),
     "shards.NAME.deadline": "The time after which a heartbeat of this shard is `late` or missing.",
-    "shards.NAME.proxy_env": "The environment variable that contains the URL of the proxy with its user and password.",
+    "shards.NAME.proxy_env": (
+        "The environment variable that contains the URL of the proxy with its user and password."
+    ),
     "shards.NAME.proxy_file": "The file that contains the URL of the proxy with its user and password.",
-    "shards.NAME.url": "The address of the load balancer, if the nodes behind it have no addresses of their own.",
+    "shards.NAME.url": (
+        "The address of the load balancer, if the nodes behind it have no addresses of their own."
+    ),
     "shards.NAME.canaries": "With `url`: the number of test clients that each region connects to it. "
     "Without this key, each further node gets one more, up to 20.",
 }
@@ -211,7 +215,10 @@ def configuration() -> str:
 
 
 def _must_be_whole(keys: dict[str, canary.config.Key]) -> None:
-    """Raise SystemExit if a field of the records has no key: then a key is missing in SAMPLES, and in the reference."""
+    """Raise SystemExit if a field of the records has no key.
+
+    Then a key is missing in SAMPLES, and in the reference.
+    """
     reached = {(holder, name) for holder, name, _ in map(_field, keys)}
     held = {record for *_, record in map(_field, keys) if is_dataclass(record)}
     records = {record for record in held if record.__module__ == canary.config.records.__name__}

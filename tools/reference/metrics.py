@@ -47,7 +47,7 @@ kind: PrometheusRule
 metadata:
   name: canary
 spec:
-"""
+"""  # noqa: E501 - a line of another language
 
 
 def prometheus_rule() -> str:

@@ -30,7 +30,10 @@ def prose(text: str) -> str:
 
 @cache
 def docstrings(module: ModuleType) -> dict[str, dict[str, str]]:
-    """Return the docstrings of a module's classes: {class: {field: docstring below the field, "": the class's own}}."""
+    """Return the docstrings of a module's classes.
+
+    They are {class: {field: docstring below the field, "": the class's own}}.
+    """
     found: dict[str, dict[str, str]] = {}
     for node in ast.parse(inspect.getsource(module)).body:
         if isinstance(node, ast.ClassDef):

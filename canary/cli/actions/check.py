@@ -194,7 +194,7 @@ def _latency_limits(seconds: dict[int, float | None]) -> tuple[LatencyLimit, ...
 
 
 def _require_urls(words: Sequence[str], shards: Sequence[str]) -> None:
-    """Raise click.UsageError unless the arguments `words` are all URLs, and neither `--config` nor `--shard` is given."""
+    """Raise click.UsageError unless all `words` are URLs, and neither `--config` nor `--shard` is given."""
     context = click.get_current_context()
     if any("://" not in word for word in words):
         raise click.UsageError("give either regions of the configuration, or URLs")
@@ -227,6 +227,9 @@ def _plan_without_file(
 
 
 def _repeat_command(regions: Sequence[str], shards: Sequence[str], config_path: str) -> str:
-    """Return the `canary check` command line with these arguments, such as `canary check singapore --shard us-east`."""
+    """Return the `canary check` command line with these arguments.
+
+    An example is `canary check singapore --shard us-east`.
+    """
     words = ["canary", "check", *regions, *(word for shard in shards for word in ("--shard", shard))]
     return shlex.join(words + (["--config", config_path] if config_path != "regions.toml" else []))

@@ -1,4 +1,7 @@
-"""Runs one spot check for `canary check`: sends the heartbeats and probes, and returns the result with links to the traces of failures."""
+"""Runs one spot check for `canary check`.
+
+It sends the heartbeats and probes, and returns the result with links to the traces of failures.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress

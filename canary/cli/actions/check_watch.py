@@ -33,7 +33,7 @@ Each one opens its sessions anew, and a chat may limit how often a user connects
 
 
 async def watch_checks(check: CommandCheck, as_json: bool) -> Health | None:
-    """Repeat the check until Ctrl-C or SIGTERM, and return the worst result, or None if no check was complete.
+    """Repeat the check until Ctrl-C or SIGTERM, and return the worst result, or None if no check completed.
 
     A terminal shows one table, in which new results replace the old ones. Otherwise each result is printed as
     a line of text, or of JSON with `as_json`.

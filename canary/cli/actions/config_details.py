@@ -1,4 +1,7 @@
-"""What `canary config --details` adds: the load against the chat's limits, the usage, and the delay of an alarm for each loss."""
+"""The further lines of `canary config --details`.
+
+They have the load against the chat's limits, the usage, and the delay of an alarm for each loss.
+"""
 
 import time
 from collections import Counter

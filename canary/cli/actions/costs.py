@@ -1,4 +1,7 @@
-"""The lines with which `canary config`, `init` and `run` compare a fleet with the limits of a whole application and of a provider's plan."""
+"""Compares a fleet with the limits of a whole application and of a provider's plan.
+
+`canary config`, `init` and `run` print these lines.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -14,7 +17,7 @@ from canary.usage import Periods, Usage, periods_within, total_usage, usage_of
 
 
 def application_lines(plan: Plan, only_excess: bool = False) -> Iterator[str]:
-    """Yield a line for each application whose sends the chat limits: what the whole fleet takes of that limit."""
+    """Yield a line for each application whose sends the chat limits: the fleet's share of that limit."""
     loads = {plan.config.shard(load.shard).application: load for load in plan.loads}
     for (_, name), load in loads.items():
         sends = load.application_sends_per_min
@@ -70,7 +73,10 @@ def extra_budget_lines(plan: Plan) -> Iterator[str]:
 
 
 def is_hosted(shard: Shard) -> bool:
-    """Return True if the shard is the service of a provider that bills for it, and not a server that only speaks its protocol."""
+    """Return True if the shard is the service of a provider that bills for it.
+
+    A server that only speaks its protocol is not.
+    """
     domains = shard.driver.hosted_domains
     hosts = {(urlsplit(url).hostname or "").rstrip(".") for url in shard.urls}
     return not domains or any(f".{host}".endswith(f".{domain}") for host in hosts for domain in domains)
@@ -101,7 +107,10 @@ def bill_lines(config: Config, usage: Sequence[Usage]) -> Iterator[str]:
 
 
 def budget_lines(config: Config) -> Iterator[str]:
-    """Yield a line for each application in which the fleet makes more calls than the smallest plan includes, with periods that fit."""
+    """Yield a line for each application in which the fleet makes more calls than the smallest plan includes.
+
+    The line has periods that fit.
+    """
     for application in dict.fromkeys(shard.application for shard in config.shards):
         shards = tuple(shard for shard in config.shards if shard.application == application)
         included = min(map(included_calls, shards))

@@ -1,4 +1,7 @@
-"""Implements `canary check --trial`: runs the trial of `canary init` on a configuration file, and prints the lines that it lacks."""
+"""Implements `canary check --trial`.
+
+It runs the trial of `canary init` on a configuration file, and prints the lines that it lacks.
+"""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-"""`canary driver-check`: tests a chat driver against a real server and reports which of its duties it keeps."""
+"""`canary driver-check`: tests a chat driver against a real server and reports which duties it keeps."""
 
 import json
 import os

@@ -29,7 +29,10 @@ class Footprint:
 
 
 def footprints(agents: Sequence[Plan], regions: tuple[str, ...], path: Path) -> Iterator[Footprint]:
-    """Yield the footprints of the agents with these plans, and of the other commands with the configuration at `path`."""
+    """Yield the footprints of the agents with these plans, and of the other commands.
+
+    These use the configuration at `path`.
+    """
     config = agents[0].config
     for shard in (config.shard(load.shard) for load in agents[0].loads):
         name = shard.name
@@ -48,7 +51,10 @@ def footprints(agents: Sequence[Plan], regions: tuple[str, ...], path: Path) -> 
 
 
 def _init_plans(config: Config, shard: Shard, path: Path) -> list[Plan]:
-    """Return the plans of the test connection, which has the canaries of `check`, and of the trial of the functions."""
+    """Return the plans of the test connection and of the trial of the functions.
+
+    The test connection has the canaries of `check`.
+    """
     bare = replace(shard, channel_count=2, functions=())
     plans = [make_plan(spot_check(replace(config, shards=(bare,))), Random(0))]
     if tried := [function for function in FUNCTIONS if not initial_obstacle(config, shard, function)]:

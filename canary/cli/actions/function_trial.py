@@ -1,4 +1,4 @@
-"""Probes functions that the configuration does not list, once, for `canary init` and `canary driver-check`."""
+"""Probes functions that the file does not list, once, for `canary init` and `canary driver-check`."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -43,7 +43,7 @@ def initial_obstacle(config: Config, shard: Shard, name: str) -> str:
 
 
 def trial_suffix(path: Path) -> str:
-    """Return the end of the names of the users and channels with which the functions are tried for a new file.
+    """Return the suffix of the names of the users and channels that try the functions for a new file.
 
     They are not those of `canary check`, whose rate limits must be left for the first check, nor those of a
     trial for another file, which may run at the same time.
@@ -69,8 +69,9 @@ async def probe_once(
     suffix: str,
     say: Callable[[str], None] = lambda line: None,
 ) -> list[CheckedFunction]:
-    """Probe these functions through each entry of `shard` as a spot check does, with users and channels that end with `suffix`.
+    """Probe these functions through each entry of `shard` as a spot check does.
 
+    The names of its users and channels end with `suffix`.
     An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit,
     no function is judged. `say` gets the agent's own problems, such as a bug in the driver.
     """

@@ -189,8 +189,9 @@ class _EvidenceWait:
 def _gate_config(
     config: Config, shards: tuple[str, ...], excluded_loss: float, only: tuple[str, ...] = ()
 ) -> Config:
-    """Return a copy of `config` whose canaries have their own users and channels, so that they do not disturb running agents.
+    """Return a copy of `config` whose canaries have their own users and channels.
 
+    Then they do not disturb running agents.
     Empty `shards` and `only` mean all. Raises ConfigError as `gate_fleet` does, and if `excluded_loss` is
     less than five times the configured `tolerated_loss`.
     """

@@ -1,4 +1,4 @@
-"""`canary incidents`: prints the incidents in one or several journals, or one of them as a draft post-mortem."""
+"""`canary incidents`: prints the incidents in one or more journals, or one of them as a draft post-mortem."""
 
 import sys
 import time

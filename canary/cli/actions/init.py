@@ -277,7 +277,7 @@ def _is_healthy(plan: Plan) -> bool:
 
 
 async def connect(config: Config, network: Network) -> None:
-    """Create the users and channels of `canary check`, and open and close a session at each address of the chat.
+    """Create the users and channels of `canary check`, and open and close a session at each address.
 
     Raises DriverError if the chat refuses or does not answer, and ConfigError if the configuration would
     exceed one of its limits.

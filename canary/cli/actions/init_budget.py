@@ -1,4 +1,7 @@
-"""Fits the periods that `canary init` writes to a budget of calls, and prints what that costs in time until an alert."""
+"""Fits the periods that `canary init` writes to a budget of calls.
+
+It prints what that costs in time until an alert.
+"""
 
 from collections.abc import Iterator, Sequence
 from math import ceil, inf
@@ -21,7 +24,7 @@ The rest is for what it leaves out: clean-up, checks and failures.
 
 
 def fitted_text(chat: Chat, lines: Sequence[str], folder: Path, calls_max: int | None) -> str:
-    """Return the configuration with these further lines, and with periods that keep a budget of calls in a month.
+    """Return the configuration with these further lines, and periods that keep a monthly budget of calls.
 
     Without `calls_max`, the budget is the smallest plan of the chat's provider, if it has one. Exits if
     `calls_max` is too few.
@@ -51,7 +54,7 @@ def fitted_text(chat: Chat, lines: Sequence[str], folder: Path, calls_max: int |
 
 
 def _price_lines(fitted: Plan, usual: Plan) -> Iterator[str]:
-    """Yield the times until an alert with the fitted periods beside those with the usual ones, if they differ."""
+    """Yield the times to an alert with the fitted periods beside those with usual ones, if they differ."""
     fitted_times = alert_times(fitted, promises(fitted, Random(0)))
     usual_times = alert_times(usual, promises(usual, Random(0)))
     if fitted_times == usual_times:

@@ -144,14 +144,20 @@ def _check_shards(follower: Follower, journal: Path, shards: Iterable[str]) -> N
 
 
 def _new_id(begin_wall: float, known: Iterable[str]) -> str:
-    """Return an id for maintenance that begins at `begin_wall`: `20261224T020000Z`, or `20261224T020000Z-2` if that is `known`."""
+    """Return an id for maintenance that begins at `begin_wall`.
+
+    It is `20261224T020000Z`, or `20261224T020000Z-2` if that is `known`.
+    """
     first = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(begin_wall))
     names = (first if number == 1 else f"{first}-{number}" for number in count(1))
     return next(name for name in names if name not in known)
 
 
 def _is_confirmed(follower: Follower, name: str, position: int) -> bool:
-    """Return whether the agent reports within 5 s, in a journal row after `position`, that it has begun the maintenance `name`."""
+    """Return whether the agent reports within 5 s that it has begun the maintenance `name`.
+
+    Only journal rows after `position` count.
+    """
     give_up_at = time.monotonic() + CONFIRMED_WITHIN_S
     while time.monotonic() < give_up_at:
         rows = follower.transitions_after(position, 1000, [MaintenanceChanged])

@@ -142,7 +142,10 @@ def _check_usage(scenario: str | None, is_catalogue: bool, given: Sequence[str])
 
 
 def _configuration(config_path: str) -> Config:
-    """Read the configuration, or the packaged example if `config_path` is `regions.toml` and that file does not exist."""
+    """Read the configuration.
+
+    If `config_path` is `regions.toml` and that file does not exist, read the packaged example.
+    """
     if config_path == "regions.toml" and not Path(config_path).exists():
         config_path = str(SHIPPED_FILES / config_path)
     with exit_on_error(config_path):

@@ -1,4 +1,4 @@
-"""`canary report`: writes one incident, or a period of one or several journals, as a single HTML page, or prints it."""
+"""`canary report`: writes one incident, or a period of the journals, as one HTML page, or prints it."""
 
 import sys
 import time
@@ -45,7 +45,7 @@ def report(
     shards: tuple[str, ...] = (),
     config_path: str | None = None,
 ) -> None:
-    """Write a report about an incident, the last `since` seconds or a month to the HTML file `output`, and exit.
+    """Write a report of an incident, the last `since` seconds or a month to the HTML file `output`, and exit.
 
     `name` or `incident` is the id of the incident. `journals` are the journals of the agents. With
     `is_opened`, the page is opened in the browser. With `as_json` or `as_markdown`, the report is printed

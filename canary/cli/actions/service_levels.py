@@ -1,4 +1,7 @@
-"""The part of `canary report` that is about service levels: finds the objectives, and gives the exit code for the result."""
+"""The part of `canary report` that is about service levels.
+
+It finds the objectives, and gives the exit code for the result.
+"""
 
 import os
 from pathlib import Path

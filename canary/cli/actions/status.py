@@ -71,7 +71,7 @@ def _has_other_content(path: str, config: Path) -> bool:
 
 
 def health_of(answers: list[AgentAnswer]) -> Health:
-    """Return FAILING if an agent reports a failure of the chat, INCONCLUSIVE if an agent cannot judge it, else HEALTHY.
+    """Return FAILING if an agent reports a failure, INCONCLUSIVE if one cannot judge, else HEALTHY.
 
     An agent that did not answer counts as one that cannot judge. So does one whose last probes failed without
     an incident, and one with a part that a bug has interrupted.

@@ -1,4 +1,7 @@
-"""`canary trace`: prints the path of one heartbeat, round of probes or attempt from one or several journals as a waterfall of spans."""
+"""`canary trace`: prints the path of one heartbeat, round of probes or attempt.
+
+It is read from one or several journals, and drawn as a waterfall of spans.
+"""
 
 import sys
 import time
@@ -112,7 +115,10 @@ def _read_attempt(records: JournalRecords, name: str | None, last_failed: bool) 
 
 
 def _is_newest(records: JournalRecords, attempt: Attempted, last_failed: bool) -> bool:
-    """Return whether a failed attempt is shown in place of the last heartbeat, or of the last failed heartbeat or probe."""
+    """Return whether a failed attempt is shown.
+
+    It is shown in place of the last heartbeat, or of the last failed heartbeat or probe.
+    """
     if records.last() is None:
         return True
     # Each deploy ends sessions, such as the rollback after an incident. So the latest incident must be about
@@ -164,7 +170,8 @@ def _read(
     if name and closed is None:
         closed, note = _example_of(records, IncidentId(name), options)
     elif last_failed:
-        note = f"{_age_text(records, closed) if closed else 'no heartbeat has failed'}{_newer_text(records, closed, options)}"
+        age = _age_text(records, closed) if closed else "no heartbeat has failed"
+        note = age + _newer_text(records, closed, options)
     if closed is None:
         return note or "no heartbeat yet"
     return _Found(closed, collected_url(records, closed), note)

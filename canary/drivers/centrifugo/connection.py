@@ -87,7 +87,7 @@ class LiveOffsets:
 
 
 class CentrifugoConnection(LiveSession):
-    """Sends commands to a Centrifugo server over one websocket, and receives their replies and the heartbeats."""
+    """Sends commands to Centrifugo over one websocket, and receives their replies and the heartbeats."""
 
     def __init__(
         self,

@@ -65,8 +65,9 @@ class CentrifugoDriver(CentrifugoProbes):
             await super().aclose()
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
-        """Check with one canary, at the first address that answers, that it may subscribe to every channel and read its history.
+        """Check that one canary may subscribe to every channel and read its history.
 
+        The first address that answers is used.
         Centrifugo needs no users or channels to be created. Raises Unauthorized if the server denies one of
         these actions, AttachError if no server answers, and OwnFault if this machine could not connect.
         """

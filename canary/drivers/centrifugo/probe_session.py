@@ -1,4 +1,4 @@
-"""The connection of a user of the probes to Centrifugo: keeps its positions, and turns pushes into signals."""
+"""A probing user's connection to Centrifugo: keeps its positions, and turns pushes into signals."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -51,7 +51,10 @@ class CentrifugoProbeSession(CentrifugoConnection):
             await self.pass_receipts(lambda _: None)
 
     async def enter(self, channels: Sequence[str], position: object = None) -> None:
-        """Subscribe to those of the channels to which it is not subscribed, and recover what was published after a `position`."""
+        """Subscribe to those of the channels to which it is not subscribed.
+
+        Also recover what was published after a `position`.
+        """
         before = position if isinstance(position, Mapping) else {}
         missing = [channel for channel in channels if channel not in self.channels]
         commands = []

@@ -226,8 +226,9 @@ class Accounts:
         return has_worked and may_be_valid()  # a login of another task may have replaced the cookies
 
     def refused(self, canary: Canary, call: str, values: Values, *, hides_failure: bool = False) -> bool:
-        """Return True if a call with these placeholders may have failed because its login has expired, as `Renewal.refused` does.
+        """Return True if a call with these placeholders may have failed because its login has expired.
 
+        `Renewal.refused` does the same.
         The next call of `values` then gives a new login.
         """
         if not self.can_expire:
@@ -426,7 +427,10 @@ class Accounts:
         return self.calls.request(self.client(canary), "GET", path)
 
     def withheld_cookies(self, canary: Canary, request: httpx.Request) -> str:
-        """Return the end of an error message if the login has set cookies and the request has none, and else an empty text."""
+        """Return the end of an error message if the login has set cookies and the request has none.
+
+        Otherwise it is empty.
+        """
         names = self.calls.cookie_names(self.client(canary))
         if not names or "cookie" in request.headers:
             return ""
@@ -503,7 +507,10 @@ class Accounts:
 
 
 def meaning_of_http(step: DescribedStep, document: Any, values: Values) -> Meaning:
-    """Return whether the body of an answer reports an error: by `refused`, or in a usual form that `expect` does not match."""
+    """Return whether the body of an answer reports an error.
+
+    It does so by `refused`, or in a usual form that `expect` does not match.
+    """
     if step.refused is not None and matches(step.refused, document, values):
         return Meaning.REFUSAL
     if step.expect is not None and not step.opens_session:
@@ -538,7 +545,10 @@ def _connects_with_secret(description: Description) -> bool:
 
 
 def _shows_refusal(step: DescribedStep) -> bool:
-    """Return whether the description can distinguish the answers to a wrong and to the right password by more than the status."""
+    """Return whether the description can distinguish the answers to a wrong and the right password.
+
+    The status alone does not count.
+    """
     takes_token = any(not source.startswith("cookie:") for source in step.take.values())
     return takes_token or step.expect is not None or step.refused is not None
 

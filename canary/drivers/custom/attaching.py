@@ -1,4 +1,7 @@
-"""Opens a session with a described chat: the websockets, their greeting, the application's hello, and the subscriptions."""
+"""Opens a session with a described chat.
+
+That includes the websockets, their greeting, the application's hello, and the subscriptions.
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
@@ -80,7 +83,7 @@ class Attacher:
     """The addresses that have opened a websocket, or were asked whether they send Server-Sent Events."""
 
     def accounts_of(self, canary: Canary) -> list[Canary]:
-        """Return the canaries whose logins a session of this one needs: itself, and perhaps its second account."""
+        """Return the canaries whose logins a session of this one needs: itself, and any second account."""
         is_second_needed = self.accounts.has_second_account and self._has_sending_connections(canary)
         return [canary, self.accounts.sender(canary)] if is_second_needed else [canary]
 
@@ -206,7 +209,10 @@ class Attacher:
     async def _subscribe(
         self, session: CustomSession, connection: Connection, unawaited: "_UnawaitedSteps"
     ) -> None:
-        """Run the steps of `subscribe` for each room of a connection, except those that would repeat what an earlier room sent."""
+        """Run the steps of `subscribe` for each room of a connection.
+
+        Steps that would repeat what an earlier room sent are left out.
+        """
         first_rooms: dict[str, Room] = {}
         run_frame = partial(self._run, session, connection, room="", unawaited=unawaited)
         for room in connection.rooms:

@@ -1,4 +1,7 @@
-"""The clients of one shard of a described chat: keeps their sessions, and chooses the one over which a step is sent."""
+"""The clients of one shard of a described chat.
+
+It keeps their sessions, and chooses the one over which a step is sent.
+"""
 
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
 from contextlib import (
@@ -170,7 +173,7 @@ class Clients:
             )
 
     async def try_overlap(self, first: CustomSession) -> None:
-        """Set `overlap` to False if the chat refuses a second session of a user, or ends the first one for it."""
+        """Set `overlap` to False if the chat refuses a second session of a user, or ends the first for it."""
         description = self._description
         if self.overlap is not None or not description.has_several_users:
             return
@@ -242,7 +245,7 @@ class Clients:
                 self._known |= {(name, room): connection.values_in(room) for room in connection.rooms}
 
     async def _known_values(self, canary: Canary, room: Room) -> dict[str, Any]:
-        """Return what the steps of a canary have taken for a room, and the placeholders that address the canary."""
+        """Return what the steps of a canary have taken for a room, and the placeholders that address it."""
         of_session = self._known.get((canary.name, room), {})
         return {
             **of_session,

@@ -1,4 +1,4 @@
-"""The description of a chat: the steps by which a client logs in, connects, subscribes, sends and reads the history.
+"""Describes a chat: the steps by which a client logs in, connects, subscribes, sends and reads the history.
 
 `reading/` makes it from the tables of a shard. `docs/reference/custom.md` explains each key.
 """
@@ -322,7 +322,10 @@ class Description:
 
     @property
     def has_second_account(self) -> bool:
-        """Whether each canary sends as another user than it receives, because it could not get its own messages otherwise."""
+        """Whether each canary sends as another user than it receives.
+
+        It could not get its own messages otherwise.
+        """
         needs_second_connection = self.sends_frames and not self.echo
         return bool(self.of_recipient) or (needs_second_connection and self.connect.overlap is False)
 
@@ -336,7 +339,10 @@ class Description:
 
     @property
     def has_one_room(self) -> bool:
-        """Whether a user is in one room at a time: the login names it, or a message goes to the room that was joined last."""
+        """Whether a user is in one room at a time.
+
+        Then the login names the room, or a message goes to the room that was joined last.
+        """
         if self.login_names_room:
             return True
         if self.connect.is_for_one_room or self.framing.needs_subscription:

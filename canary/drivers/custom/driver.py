@@ -75,7 +75,7 @@ class CustomDriver(CustomProbes):
 
     @property
     def overlap(self) -> bool | None:
-        """Whether a user may have two sessions: `connect.overlap`, or False if `prepare` has found that it may not."""
+        """Whether a user may have two sessions: `connect.overlap`, unless `prepare` has found otherwise."""
         return self._clients.overlap
 
     @property
@@ -86,7 +86,7 @@ class CustomDriver(CustomProbes):
         await self._clients.aclose()
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
-        """Register the users, and open one session, so that a wrong secret or description is found at the start."""
+        """Register the users, and open one session, so that a wrong secret or description is found early."""
 
         async def prepare_through(door: Canary) -> None:
             await self._clients.register(canaries, door.url)

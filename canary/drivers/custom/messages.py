@@ -56,8 +56,9 @@ _SHORT_ESCAPES = {":": r"\\c", " ": r"\+", "\n": r"\\{1,2}n", "\r": r"\\{1,2}r",
 
 
 def masked(text: str, values: Values, private: Collection[str]) -> str:
-    """Replace the values of the placeholders and fields in `private`, also where they are escaped, and words that look like tokens.
+    """Replace the values of the placeholders and fields in `private`, and words that look like tokens.
 
+    The values are also replaced where they are escaped.
     Only the first `READ_CHARS_MAX` characters are returned.
     """
     text = text[:READ_CHARS_MAX]
@@ -103,7 +104,10 @@ def _with_masked_field(text: str, field: str) -> str:
 
 @lru_cache(maxsize=512)
 def _spellings(letter: str) -> str:
-    """Return a pattern for a character as it is, and as JSON (also inside JSON), a URL, HTML and STOMP escape it."""
+    """Return a pattern for a character, as it is and escaped.
+
+    The escapes are those of JSON (also inside JSON), a URL, HTML and STOMP.
+    """
     utf16_hex = letter.encode("utf-16-be", "replace").hex()
     in_json = "".join(rf"\\{{1,2}}u{utf16_hex[at : at + 4]}" for at in range(0, len(utf16_hex), 4))
     in_url = "".join(f"%{byte:02x}" for byte in letter.encode(errors="replace"))

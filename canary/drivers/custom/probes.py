@@ -1,4 +1,4 @@
-"""Probes the functions of a described chat: those that follow from its steps, and those in its table `events`.
+"""Probes the functions of a described chat: those that follow from its steps, and those in `events`.
 
 A message of a probe is only text, which ends with a mark. Any other event is recognised by its pattern
 `arrives`, filled with the placeholders of the step that causes it.
@@ -221,7 +221,7 @@ class CustomProbes:
         return _performed(accepted, action, to_json(values["target"]))
 
     async def _cause(self, user: Canary, action: Action) -> Performed:
-        """Run the step of an event in `events`, and from then on recognise that event in the action's room."""
+        """Run the step of an event in `events`, and from then on recognise it in the action's room."""
         name, notice = CAUSES[type(action)]
         event = self._description.events[name]
         room = self._room_of(action.channel)

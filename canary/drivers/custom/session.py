@@ -1,4 +1,7 @@
-"""The session of one canary with a described chat: runs the steps that are frames, and finds the heartbeats in what arrives."""
+"""The session of one canary with a described chat.
+
+It runs the steps that are frames, and finds the heartbeats in what arrives.
+"""
 
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,5 +1,6 @@
-"""The values of a description: placeholders such as `{room}`, patterns that answers must match, and paths into answers.
+"""The values of a description.
 
+These are placeholders such as `{room}`, patterns that answers must match, and paths into answers.
 Placeholders are filled in after the TOML was parsed and before the JSON is encoded, so a value is always text
 and never syntax.
 """

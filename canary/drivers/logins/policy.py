@@ -177,8 +177,9 @@ class LoginPolicy:
     # --- limits ---------------------------------------------------------------------------------------------
 
     def limited(self, kind: str, url: str, user: str = "") -> AbstractContextManager[None]:
-        """Run a block unless the chat at `url` has asked to wait with this `kind` of request, such as `registration`.
+        """Run a block unless the chat at `url` has asked to wait with this `kind` of request.
 
+        One kind is `registration`.
         TooManyLogins, and a websocket handshake that asks to wait, start the wait. They become LoginHeld, or
         LockedOut if the wait counts against the chat. Pass the `user` if the request names one.
         """
@@ -285,7 +286,7 @@ class LoginPolicy:
         self._store_pauses()
 
     def _scopes(self, account: str, url: str, is_repetition: bool) -> dict[LoginScope, int]:
-        """Return the scopes of a login, each with the number of refusals in a row that starts its first pause."""
+        """Return the scopes of a login, each with how many refusals in a row start its first pause."""
         secret = self._fingerprint()
         return {
             LoginScope(secret, account): 1,
@@ -345,7 +346,7 @@ class LoginPolicy:
 
     @asynccontextmanager
     async def _node_turn(self, url: str) -> AsyncIterator[None]:
-        """Let one login at a node go first, because a changed password ends all sessions at the same moment."""
+        """Let one login at a node go first, because a changed password ends all sessions at once."""
         turn = self._node_turns.setdefault(url, trio.Lock())
         has_turn = await _acquire_within(turn, NODE_WAIT_S)
         if has_turn and trio.current_time() < self._accepted_at.get(url, -inf) + NODE_WAIT_S:

@@ -63,7 +63,10 @@ class Renewal:
         """The kinds of calls for which the chat has accepted a login twice. Others may use a login up."""
 
     def before(self, call: str) -> None:
-        """Ask for a new login if a rare call was refused last time, and the login that replaced that one may have expired too."""
+        """Ask for a new login if a rare call was refused last time.
+
+        That applies if the login that replaced that one may have expired too.
+        """
         doubt = self._doubts.get(call)
         if doubt is not None and doubt.renewals == 1 and trio.current_time() > self._began_at + FRESH_S:
             self._renew_again(doubt)
@@ -110,7 +113,10 @@ class Renewal:
         return True
 
     def _may_end_now(self) -> bool:
-        """Return whether the login has worked for half of the longest life, or use up the one early end of `EARLY_EVERY_S`."""
+        """Return whether the login has worked for half of the longest life.
+
+        If not, use up the one early end of `EARLY_EVERY_S`.
+        """
         now = trio.current_time()
         if now - max(self._began_at, self._blamed_at) >= self._life_s / 2:
             return True

@@ -1,4 +1,4 @@
-"""Driver for Matrix's client-server API: one long-polled `/sync` for each canary, and REST calls for the rest.
+"""Driver for Matrix's client-server API: one long-polled `/sync` for each canary, and REST for the rest.
 
 A homeserver may consist of several processes that inform each other of new events. A process that no longer
 gets this information still answers, from old data. So an answer without a heartbeat proves that the heartbeat

@@ -68,7 +68,10 @@ async def remove_file(account: Account, file: str) -> None:
 
 
 async def old_rooms(account: Account, before_wall: float) -> list[str]:
-    """Return the user's rooms that `CreateChannel` has created before a Unix time, and that `remove_room` may be called for."""
+    """Return the user's rooms that `CreateChannel` has created before a Unix time.
+
+    `remove_room` may be called for them.
+    """
     rooms = []
     for room in await account.joined_rooms():
         if room in account.rooms.values() or not await _has_old_mark(account, room, before_wall):

@@ -438,7 +438,7 @@ class MatrixDriver(MatrixProbes):
 
 @asynccontextmanager
 async def _joining_on(home: str, account: Account, channels: Sequence[str]) -> AsyncIterator[None]:
-    """Handle the failure of a block that joins rooms on the homeserver `home`, if that is not the account's own.
+    """Handle a failure of a block that joins rooms on the homeserver `home`, if it is not the account's.
 
     Such a join needs federation, even if the user is in the room already. In that case the failure is
     ignored, so that an agent can start while federation is broken. Otherwise RemoteRoomError is raised, or
@@ -463,7 +463,7 @@ def _joined_room(account: Account, channel: str) -> str:
 
 
 class MatrixSession:
-    """A `canary.drivers.Session` on Matrix: a position in the event stream that moves on with every `/sync`."""
+    """A `canary.drivers.Session` on Matrix: a place in the event stream that advances with each `/sync`."""
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""Error answers of a Matrix homeserver: their codes, rate limits, and the errors of `canary.drivers` that they become."""
+"""Error answers of a Matrix homeserver.
+
+It has their codes, rate limits, and the errors of `canary.drivers` that they become.
+"""
 
 from collections.abc import Mapping
 
@@ -34,7 +37,9 @@ LIMITED_CALLS = {
 """Part of a path -> the setting of Synapse that limits this call."""
 
 REMEDIES = {
-    "M_FORBIDDEN": "check that the secret of shard `{shard}` is the homeserver's `registration_shared_secret`",
+    "M_FORBIDDEN": (
+        "check that the secret of shard `{shard}` is the homeserver's `registration_shared_secret`"
+    ),
     "M_USER_IN_USE": (
         "the user was created with another secret than that of shard `{shard}`; restore that secret, "
         "or rename the region, which is part of the user's name"
@@ -91,7 +96,7 @@ class MatrixErrorResponse(msgspec.Struct):
 
 
 def problem_of(response: httpx.Response) -> MatrixErrorResponse:
-    """Return the status, error code and text of an error answer, also of one that does not come from a homeserver."""
+    """Return the status, error code and text of an error answer, also if it is not from a homeserver."""
     try:
         problem = read_json(response.content, MatrixErrorResponse)
     except JUNK:

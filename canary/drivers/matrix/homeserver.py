@@ -1,4 +1,4 @@
-"""The account of one canary on a Matrix homeserver: its rooms, their events, and calls of the client-server API.
+"""One canary's account on a Matrix homeserver: its rooms, their events, and calls of the client-server API.
 
 Contains no heartbeats, and no logins: `canary.drivers.matrix.login` gets the access token.
 """
@@ -126,7 +126,7 @@ class Account(MatrixLogin):
 
     @property
     def server(self) -> str:
-        """Return the name of the account's homeserver: `example.org` for the user id `@canary:example.org`."""
+        """Return the name of the account's homeserver: `example.org` for the user `@canary:example.org`."""
         return self.name.partition(":")[2]
 
     def at(self, canary: Canary) -> "Account":
@@ -256,7 +256,7 @@ class Account(MatrixLogin):
         return UNKNOWN
 
     async def _require_member(self, unlisted: Mapping[str, str], give_up_at: float) -> None:
-        """Raise AttachError unless `/sync` may still list these rooms, which are given with their channels."""
+        """Raise AttachError unless `/sync` may still list these rooms, given with their channels."""
         joined = await self.joined_rooms()
         for room, channel in unlisted.items():
             if room not in joined:
@@ -447,8 +447,9 @@ class Account(MatrixLogin):
     async def refused_sender(
         self, response: httpx.Response, token: str, call: str = ""
     ) -> SenderRefused | None:
-        """Return a SenderRefused if `response` refuses a heartbeat because of a rate limit or an invalid token, else None.
+        """Return a SenderRefused if `response` refuses a heartbeat for a rate limit or an invalid token.
 
+        Otherwise return None.
         `token` is the one with which the heartbeat was sent. If it is invalid, a new one is fetched for the
         next heartbeat. `call` is as in `RefusingNodes`.
         """
@@ -543,6 +544,9 @@ class JoinedRooms(msgspec.Struct):
 
 
 def build_of(response: httpx.Response) -> str:
-    """Return the version of Synapse from the `Server` header, or `unknown`, as when a proxy puts its own name there."""
+    """Return the version of Synapse from the `Server` header.
+
+    It is `unknown` if the header lacks it, as when a proxy puts its own name there.
+    """
     server = str(response.headers.get("server", "")).partition(" ")[0]
     return clean_name(server) if server.startswith("Synapse/") else UNKNOWN

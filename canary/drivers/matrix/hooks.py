@@ -1,4 +1,7 @@
-"""Reads what a homeserver sends to the agent: push notifications, and the transactions of an application service as webhooks."""
+"""Reads what a homeserver sends to the agent.
+
+These are push notifications, and the transactions of an application service as webhooks.
+"""
 
 import hmac
 from typing import Any

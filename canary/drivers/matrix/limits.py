@@ -1,4 +1,4 @@
-"""Counts calls against the rate limits of a Synapse as installed, so that probes and many rooms never exceed them.
+"""Counts calls against the rate limits of a Synapse as installed, so that probes and rooms stay below them.
 
 Synapse does not tell how much of a limit is left, and the limit of logins is shared with everyone at the
 agent's address. So the driver keeps the same token buckets as the server. They are stored in the directory

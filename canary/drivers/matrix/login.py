@@ -167,7 +167,7 @@ class MatrixLogin:
         await self._replace(self.token, is_valid=False)
 
     async def renew(self, refused: str) -> None:
-        """Replace the access token `refused`, which the homeserver rejected or which expires soon, by a new one.
+        """Replace the access token `refused`, which was rejected or expires soon, by a new one.
 
         Do nothing if a concurrent call has replaced it already. Raises AttachError if there is no new token,
         LoginHeld if the login must wait, and OwnFault if this machine could not ask for one.
@@ -206,7 +206,7 @@ class MatrixLogin:
                 await self._replace(self.token, is_valid=True)
 
     def probing_login(self) -> dict[str, Any]:
-        """Return the body of a login with the password on another device, which leaves the present token valid."""
+        """Return the body of a login with the password on another device, which keeps this token valid."""
         return {
             **self._proof(self.password or self._derived_password),
             **self._device_fields,
@@ -390,7 +390,10 @@ class MatrixLogin:
         return tokens
 
     async def _log_in_with_previous(self, password: str) -> MatrixTokens:
-        """Log in with the password from before the secret was changed, and replace it by `password` if the homeserver permits."""
+        """Log in with the password from before the secret was changed.
+
+        Replace it by `password` if the homeserver permits.
+        """
         response = await self._post_login(self.password)
         tokens = decode_success(response, MatrixTokens, self.shard, REMEDIES)
         if await self._change_password(tokens, self.password, password):

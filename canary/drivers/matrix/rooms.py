@@ -1,4 +1,7 @@
-"""Prepares many users and rooms within the rate limits: a room is looked up first, and joined only by a user who is not in it."""
+"""Prepares many users and rooms within the rate limits.
+
+A room is looked up first, and joined only by a user who is not in it.
+"""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence

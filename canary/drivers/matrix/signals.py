@@ -23,7 +23,7 @@ def probe_id(content: Any) -> str:
 
 
 def user_key(subject: str, user: str) -> str:
-    """Return the key of what a user does to an event or in a room, where the event cannot carry the action's id."""
+    """Return the key of what a user does to an event or in a room, if the event cannot carry an id."""
     return f"{subject} {user}"
 
 
@@ -163,7 +163,10 @@ class _SyncRoom(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def may_lag(self) -> bool:
-        """Whether the unread count may be that from before these events: 0 with a message, or more with a receipt."""
+        """Whether the unread count may be that from before these events.
+
+        That is 0 with a message, or more with a receipt.
+        """
         if self.unread_notifications.notification_count:
             return any(event.type == "m.receipt" for event in self.ephemeral.events)
         return bool(self.timeline.events)

@@ -169,7 +169,7 @@ class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
 
 
 def stamp_arrivals(stream: trio.SocketStream) -> bool:
-    """Make the kernel add the arrival time to all data that is then read from the socket of `stream` with `recvmsg`.
+    """Make the kernel add the arrival time to all data that `recvmsg` then reads from `stream`.
 
     Returns False if the kernel cannot do that.
     """

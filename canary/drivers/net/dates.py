@@ -1,4 +1,4 @@
-"""Records the `Date` of the chat servers' HTTP answers, by which the agent checks the clock of its machine."""
+"""Records the `Date` of the chat's HTTP answers, by which the agent checks the clock of its machine."""
 
 from calendar import timegm
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ import trio
 
 
 class ServerDate(NamedTuple):
-    """The `Date` of an HTTP answer, and when the request was sent and the answer arrived, in monotonic seconds."""
+    """The `Date` of an HTTP answer, and the monotonic times of the request and of the answer's arrival."""
 
     wall: float
     """The `Date` as Unix time."""

@@ -1,4 +1,4 @@
-"""Takes complete messages out of the bytes of a websocket, and leaves everything else to the websocket library.
+"""Takes complete messages out of the bytes of a websocket, and leaves everything else to the library.
 
 Nearly every frame is a message of its own, and its end is easy to find. The library's parser would cost as
 much as the rest of the way to the judge. It gets the handshake, control frames, messages in several frames,
@@ -72,7 +72,7 @@ class FrameReader:
         """True after an invalid or compressed frame has begun. The library gets everything that follows."""
 
     def feed(self, data: bytes) -> list[bytes | Event]:
-        """Parse received bytes, and return a list of the messages and other frames that are complete now, in order.
+        """Parse received bytes, and return the messages and other frames that are complete now, in order.
 
         A message is returned as bytes, a binary one as `Binary`. Any other frame, such as a ping or one part
         of a divided message, is returned as an event of the package `websockets`.

@@ -211,7 +211,7 @@ class AnswerReader:
 
 
 def _with_one_length(head: bytes) -> bytes:
-    """Return a head with one `Content-Length` if all its values are equal, which RFC 9110, section 8.6, allows."""
+    """Return a head with one `Content-Length` if all its values are equal, as RFC 9110 (8.6) allows."""
     lengths = {value.strip() for line in _LENGTH_LINE.findall(head) for value in line.split(b",")}
     if len(lengths) != 1:
         return head

@@ -92,7 +92,7 @@ Receive = Callable[[bytes, Arrival], None]
 
 
 class Reactor:
-    """A task that waits for data on many sockets at once, and calls a function for each socket that is ready."""
+    """A task that waits for data on many sockets at once, and calls a function for each that is ready."""
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery
@@ -273,7 +273,10 @@ def reactor_running() -> AbstractAsyncContextManager[Reactor]:
 
 
 def unread_since() -> float | None:
-    """Return the monotonic time since which more data has arrived on the websockets than this program could read, or None."""
+    """Return the monotonic time since which more has arrived on the websockets than could be read.
+
+    It is None if there is no such backlog.
+    """
     reactor = _running.get(None)
     return None if reactor is None else reactor.behind_since
 

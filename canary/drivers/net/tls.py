@@ -166,7 +166,7 @@ def _files_in(directories: Sequence[str]) -> Iterator[str]:
 
 
 def _problems() -> Iterator[str]:
-    """Yield a warning if the environment variable SSL_CERT_FILE or SSL_CERT_DIR names no usable certificates."""
+    """Yield a warning if the variable SSL_CERT_FILE or SSL_CERT_DIR names no usable certificates."""
     if file := os.environ.get(FILE):
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)

@@ -28,8 +28,9 @@ _CURRENT: ContextVar["tuple[Tracing, str] | None"] = ContextVar("span", default=
 
 
 class Tracing:
-    """A `with` block whose calls belong to the span `traceparent`, or else to the trace of the `attempt` with this id.
+    """A `with` block whose calls belong to the span `traceparent`.
 
+    Without one, they belong to the trace of the `attempt` with this id.
     Stages are recorded if there is an `attempt`. Tasks that outlast the block belong to no span afterwards.
     """
 

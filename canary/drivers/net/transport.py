@@ -184,8 +184,9 @@ class DialledTransport(httpx.AsyncBaseTransport):
         return response
 
     async def connect_ahead(self, url: httpx.URL, needed_at: float, reserves: bool = False) -> None:
-        """Open a connection for a request to `url` at the monotonic time `needed_at`, unless an idle one lasts until then.
+        """Open a connection for a request to `url` at the monotonic time `needed_at`.
 
+        None is opened if an idle one lasts until then.
         `reserves` is as RESERVES. Gives up at that time. Raises httpx.RequestError if the connection fails.
         """
         origin = _origin_of(url)

@@ -109,7 +109,10 @@ class SentMessage(msgspec.Struct):
     """The same from the older moderation."""
 
     def require_accepted(self, name: str, text: str, status: int) -> None:
-        """Raise as `Driver.send` does, unless this answer with an HTTP status accepts the message with this id and text."""
+        """Raise as `Driver.send` does, unless this answer accepts the message.
+
+        The answer has an HTTP status, and must have the message's id and text.
+        """
         if self.type == "error":
             decision = self.moderation or self.moderation_details
             action = decision.get("action") if isinstance(decision, dict) else None

@@ -217,7 +217,7 @@ class Api:
         return await self._issued.user(name, may_wait=may_wait)
 
     def renew_token(self, refused: str, code: int) -> None:
-        """Discard a token that the chat rejected with the error code `code`, so that later calls use a new one.
+        """Discard a token that the chat rejected with the error `code`, so that later calls use a new one.
 
         The tokens of other users may be discarded too: see `StreamTokenSigner.renew`.
         """
@@ -377,8 +377,9 @@ class Api:
         return response
 
     def remark(self, response: httpx.Response) -> str:
-        """Return a warning if this answer shows that at most a tenth of a rate limit is left, else an empty string.
+        """Return a warning if this answer shows that at most a tenth of a rate limit is left.
 
+        Otherwise it is empty.
         There is at most one warning an hour, and none if the limit is renewed within 10 s.
         """
         allowance, now = _rate_limit_in(response.headers), self._network.wall()

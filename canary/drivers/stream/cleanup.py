@@ -284,8 +284,9 @@ class Truncation:
 
 
 def _time_between(last_wall: float, kept_wall: float | None) -> float:
-    """Return the time of a truncation that deletes the message at `last_wall`, as far as it can keep the next one, at `kept_wall`.
+    """Return the time of a truncation that deletes the message at `last_wall`.
 
+    As far as it can, it keeps the next one, at `kept_wall`.
     If `kept_wall` is unknown, both may have the same time.
     """
     if kept_wall is None:

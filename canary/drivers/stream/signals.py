@@ -138,7 +138,7 @@ def signals_in(event: StreamEvent, at: float) -> Iterator[Signal]:
 
 
 class ForeignMessages:
-    """Remembers the channels and threads in which events have shown a message that no user of the probes has written."""
+    """Remembers the channels and threads in which events have shown a message that no probing user wrote."""
 
     def __init__(self) -> None:
         self.own_users: set[str] = set()

@@ -356,7 +356,10 @@ class XmppDriver(XmppProbes):
                 raise LookFailed(f"the archive answers: {error}") from error
 
     async def recent(self, asker: Canary, since_wall: float) -> Sequence[wire.Recognised]:
-        """Implement `canary.drivers.HeartbeatSearch` with the archives of all rooms, or one to one with that of `asker`."""
+        """Implement `canary.drivers.HeartbeatSearch`.
+
+        It reads the archives of all rooms, or one to one that of `asker`.
+        """
         async with self._turns.setdefault(asker.url, _ArchiveTurns()).next():
             try:
                 with looking(asker):
@@ -453,7 +456,7 @@ class XmppSession:
 
     @property
     def lost(self) -> LostStream | None:
-        """Return the data with which a new connection can resume this session, or None if it cannot be resumed."""
+        """Return the data with which a new connection can resume this session, or None if none can."""
         return self._stream.lost
 
     def receipts(self) -> AsyncIterator[Receipt]:
@@ -467,7 +470,7 @@ class XmppSession:
 
     @asynccontextmanager
     async def listening(self) -> AsyncIterator[None]:
-        """Process what the server sends while an `async with` block runs, and close the session at its end."""
+        """Process what the server sends while an `async with` block runs, and then close the session."""
         self._stream.listen(self._handle_stanza)
         try:
             yield
@@ -537,14 +540,15 @@ class XmppSession:
     async def find(
         self, wanted: frozenset[HeartbeatId], archive: str, since_wall: float
     ) -> frozenset[HeartbeatId]:
-        """Return which of `wanted` are in the archive of the account or room `archive`, from the Unix time `since_wall` on.
+        """Return which of `wanted` are in the archive of the account or room `archive`.
 
+        The search begins at the Unix time `since_wall`.
         Raises StanzaError if the server refuses, and SessionEnded if the session ends.
         """
         return wanted & (await self._search(wanted, archive, since_wall)).keys()
 
     async def recent(self, archive: str, since_wall: float) -> list[wire.Recognised]:
-        """Return the heartbeats in the archive of the account or room `archive`, from the Unix time `since_wall` on.
+        """Return the heartbeats in the archive of the account or room `archive` since Unix time `since_wall`.
 
         Raises StanzaError if the server refuses, and SessionEnded if the session ends.
         """
@@ -638,7 +642,7 @@ def _id_from_sender(message: Element) -> HeartbeatId:
 
 
 def _next_page(answer: Element) -> str | None:
-    """Return the id after which the next page of an archive starts, or None if `answer` ends the last page."""
+    """Return the id after which an archive's next page starts, or None if `answer` ends the last page."""
     done = answer.find(f"{{{ARCHIVE}}}fin")
     if done is None or done.get("complete") in ("true", "1"):
         return None

@@ -167,7 +167,10 @@ class XmppProbes:
                 yield session
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
-        """Implement `RatedProbes`: before `Appear`, subscribe the connected members to the user's presence, unless they are."""
+        """Implement `RatedProbes`.
+
+        Before `Appear`, subscribe the connected members to the user's presence, unless they are.
+        """
         if not isinstance(action, probes.Appear):
             return
         known = {self._address_of(user), *self._subscribers.get(user.name, ())}

@@ -195,7 +195,7 @@ class TcpConnection:
         self._arrived.clear()  # anyone on the way may have added it
 
     async def start_tls_if_offered(self) -> None:
-        """Open an XMPP stream on this connection, and encrypt the connection with TLS if the server offers that.
+        """Open an XMPP stream on this connection, and encrypt it with TLS if the server offers that.
 
         Raises AttachError if the server offers TLS and then refuses it, or does not speak XMPP. Raises
         ConnectionClosedError, OSError or trio.BrokenResourceError if the connection breaks or cannot be
@@ -248,7 +248,10 @@ class TcpConnection:
     def listen(
         self, on_message: Callable[[bytes | Element, Arrival], None], on_end: Callable[[], None]
     ) -> None:
-        """Call `on_message` with what `receive` would return, at its arrival, and `on_end` when the connection ends."""
+        """Call `on_message` with what `receive` would return, at its arrival.
+
+        Call `on_end` when the connection ends.
+        """
 
         def pass_on() -> None:
             while self._arrived:

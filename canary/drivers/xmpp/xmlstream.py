@@ -176,7 +176,10 @@ def condition(parent: Element) -> str:
 
 
 def explained(parent: Element) -> str:
-    """Return the condition in the error element `parent` with the server's text, if any: `conflict (User already exists)`."""
+    """Return the condition in the error element `parent` with the server's text, if any.
+
+    An example is `conflict (User already exists)`.
+    """
     text = next((child.text for child in parent if child.tag.endswith("}text") and child.text), "")
     return f"{condition(parent)} ({text})" if text else condition(parent)
 
@@ -198,7 +201,7 @@ class XmlConnection(Datable[bytes | Element], LiveConnection, Protocol):
 
 
 class XmppLogin:
-    """The steps of a login to an XMPP server: call `open`, `authenticate`, `open` again, then `bind` or `resume`.
+    """The steps of a login to XMPP: call `open`, `authenticate`, `open` again, then `bind` or `resume`.
 
     `bind` starts a new session, and `resume` continues one whose connection broke. Each step raises
     AttachError if it fails, and has no timeout of its own.
@@ -441,7 +444,7 @@ class XmlStream(LiveSession):
             self._end_with(error)
 
     async def ask(self, kind: str, to: str, question: str) -> Element:
-        """Send an XMPP `iq` request of type `kind` (`get` or `set`) to the address `to`, and return its answer.
+        """Send an `iq` request of type `kind` (`get` or `set`) to the address `to`, and return its answer.
 
         `question` is the XML inside the request. Raises StanzaError if the answer is an error, and
         SessionEnded if the session ends first.
@@ -520,7 +523,7 @@ class XmlStream(LiveSession):
             await self._websocket.send(CLOSE)
 
     async def sign_off(self) -> None:
-        """Acknowledge all received stanzas, do what `close` does, and wait until the server has ended the session too.
+        """Acknowledge all received stanzas, do what `close` does, and wait until the server ends the session.
 
         The account is then offline.
         """
@@ -638,7 +641,10 @@ def _acknowledged_count(frame: Element) -> int:
 
 
 def problem_in(answer: Element) -> str:
-    """Return the condition of an error answer with the server's text, if any: `conflict (User already exists)`."""
+    """Return the condition of an error answer with the server's text, if any.
+
+    An example is `conflict (User already exists)`.
+    """
     error = answer.find(f"{{{CLIENT}}}error")
     return NO_REASON if error is None else explained(error)
 

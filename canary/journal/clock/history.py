@@ -1,4 +1,4 @@
-"""Remembers where the wall clock of a journal has jumped, so that a wrong clock neither deletes nor hides records.
+"""Remembers the jumps of a journal's wall clock, so that a wrong clock neither deletes nor hides records.
 
 A run dates its records by the wall clock at its start. A journal cannot know whether a date two years after
 its last record comes from a wrong clock or from two years without a run. So it makes no such decision. It
@@ -52,7 +52,10 @@ class ClockSpan(Struct):
 
 
 class AgeLimit(Struct, frozen=True):
-    """Describes the rows of a table that are too old: all up to the position `after`, and some up to the position `last`."""
+    """Describes the rows of a table that are too old.
+
+    These are all up to the position `after`, and some up to the position `last`.
+    """
 
     after: int
     last: float
@@ -101,7 +104,7 @@ class ClockHistory(Struct):
         return jump_s
 
     def correction_s(self, wall: float) -> float:
-        """Return the seconds to add to a date if it comes from a wrong clock that has just been corrected, and else 0.
+        """Return the seconds to add to a date from a wrong clock that has just been corrected, and else 0.
 
         That is known only if the clock has returned: the present span continues the last but one, and the
         span between them does not lie between them in time. The result moves the end of that span to the
@@ -118,7 +121,10 @@ class ClockHistory(Struct):
         return present.begin_wall - wrong.end_wall if has_returned else 0.0
 
     def position_ranges(self, table: str, begin_wall: float, end_wall: float) -> list[tuple[int, float]]:
-        """Return, in order, the positions after which and up to which `table` may have rows dated between two Unix times."""
+        """Return the ranges of positions in which `table` may have rows dated between two Unix times.
+
+        They are in order. Each has the position after which it begins, and its last one.
+        """
         ranges = []
         for index in range(len(self.spans)):
             first_wall, last_wall = self._dates(index)

@@ -1,4 +1,7 @@
-"""Keeps what the detector has learned in the journal, and tells the operator once if a shard has always been slow."""
+"""Keeps what the detector has learned in the journal.
+
+It reports once if a shard has always been slow.
+"""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

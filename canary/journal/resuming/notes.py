@@ -27,7 +27,7 @@ SET_ASIDE_NOTE = "set aside: "
 
 
 def set_aside_unusable_notes(journal: Follower) -> str:
-    """Rename the notes that cannot be used, and return a line for the operator, or an empty string if there are none.
+    """Rename the notes that cannot be used, and return a line for the operator, empty if there are none.
 
     Raises JournalUnwritable if the disk refuses the write.
     """

@@ -1,5 +1,6 @@
-"""A small file beside the journal whose space is allocated in advance, for what the alerts need while the disk is full.
+"""A small file beside the journal whose space is allocated in advance.
 
+It holds what the alerts need while the disk is full.
 An agent sends alerts from memory then. If it is reloaded or ends before the disk has room again, the next run
 must still end them. Overwriting allocated space needs no free space, except on a copy-on-write file system.
 """

@@ -1,5 +1,6 @@
-"""Takes over what the run before has left open: incidents, heartbeats, the agent's own faults and maintenance; and what it has learned.
+"""Takes over what the run before has left open, and what it has learned.
 
+Incidents, heartbeats, the agent's own faults and maintenance can be open.
 The records may come from another version or another plan, so each step here may fail on them. A record on
 which the judge fails would end the agent seconds after each start. So a judge that is thrown away afterwards
 gets the records first.
@@ -240,7 +241,10 @@ class _TakeoverReader:
         self._try_judge([incident for incident in incidents if can_continue(incident, self._plan)], ())
 
     def _incidents_without_row(self) -> list[Incident]:
-        """Return the incidents that are open by their last alert, and whose row was lost with a damaged part of the file."""
+        """Return the incidents that are open by their last alert, and have no row.
+
+        It was lost with a damaged part of the file.
+        """
         journal = self._journal
         known = {incident.id for incident in journal.incidents()}
         changes = [row.event for row in journal.incident_changes(journal.newest_transition())]
@@ -270,7 +274,7 @@ class _TakeoverReader:
         return incident.shifted(step_s) if step_s else incident
 
     def _clock_error_s(self, incident: Incident) -> float:
-        """Return the seconds by which the times of an incident are too early because a wrong clock has dated it."""
+        """Return the seconds by which a wrong clock has dated an incident too early."""
         step_s = self._correction.step_s
         opened_at = incident.opened_wall + step_s - self._offset_s
         if step_s and self._correction.since_at <= opened_at <= self._now:

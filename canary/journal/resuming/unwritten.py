@@ -1,4 +1,7 @@
-"""Keeps the events that cause alerts in the journal's reserve while the disk refuses them, and returns them to the next run."""
+"""Keeps the events that cause alerts in the journal's reserve while the disk refuses them.
+
+It returns them to the next run.
+"""
 
 from collections.abc import Iterable
 from pathlib import Path

@@ -217,7 +217,10 @@ def _heartbeat_keys(closed: Closed) -> list[DetailKey]:
 
 
 class OpenSums:
-    """Sums that still grow: exact ones for deliveries that were due before the Unix time `exact_before`, else by minute."""
+    """Sums that still grow.
+
+    They are exact for deliveries that were due before the Unix time `exact_before`, else by minute.
+    """
 
     def __init__(self, exact_before: float, runs: StoredRuns | None = None) -> None:
         self.exact_before = exact_before
@@ -411,8 +414,9 @@ class Summer:
     def stored(
         self, journal: Follower, end_wall: float, last: tuple[float, float], also_summed: bool = False
     ) -> Iterator[Transition | Closed]:
-        """Yield the rows to pass to `add`, up to a due time and to the `last` positions of heartbeats and transitions.
+        """Yield the rows to pass to `add`.
 
+        They go up to a due time, and to the `last` positions of heartbeats and transitions.
         With `also_summed`, rows before `SumsProgress.after` are included.
         """
         begin_wall = self._begin_wall
@@ -553,8 +557,9 @@ def sums_of_rows(
 
 
 def slice_end(journal: Follower, begin_wall: float, last: int, slice_rows: int = SLICE_ROWS) -> float | None:
-    """Return the end of the whole minutes from `begin_wall` on that have about `slice_rows` heartbeats which are not yet summed.
+    """Return the end of the next slice.
 
+    It has the whole minutes from `begin_wall` on, with about `slice_rows` heartbeats that are not yet summed.
     Returns None if the heartbeats up to the position `last` end so soon that these minutes may still grow.
     """
     after, _ = progress_of(journal).after

@@ -31,7 +31,10 @@ DetailKey = tuple[str, ...]
 
 
 def main_nodes(all_details: Iterable[dict[DetailKey, int]]) -> set[str]:
-    """Return up to NODES_MAX nodes of the cells: those with the most failures, and then those with the most deliveries."""
+    """Return up to NODES_MAX nodes of the cells.
+
+    First come those with the most failures, and then those with the most deliveries.
+    """
     counts = Counter[tuple[str, str]]()
     for details in all_details:
         for key, number in details.items():

@@ -29,7 +29,10 @@ def latency_bucket(latency_s: float) -> int:
 
 
 class LatencyQuantiles(Struct, frozen=True):
-    """A number of deliveries, and the median, 95th and 99th percentile of their latencies in seconds, counted from the due time."""
+    """A number of deliveries, and the median, 95th and 99th percentile of their latencies.
+
+    These are in seconds, counted from the due time.
+    """
 
     count: int
     p50: float
@@ -54,7 +57,7 @@ class LatencyHistogram:
             counts[bucket] = count_of(bucket, 0) + times * number
 
     def summary(self) -> LatencyQuantiles | None:
-        """Return the number of latencies with their 50th, 95th and 99th percentiles, or None if there are none."""
+        """Return the number of latencies with their 50th, 95th and 99th percentiles, or None without any."""
         count = self.counts.total()
         if not count:
             return None

@@ -167,7 +167,10 @@ class ProbeSumWriter:
         self._stored_wall = self._expired_wall = -inf
 
     def update(self, database: sqlite3.Connection, clock: ClockHistory) -> None:
-        """Store the sums of new rows once a minute, because that takes milliseconds, and delete old sums once an hour."""
+        """Store the sums of new rows once a minute, and delete old sums once an hour.
+
+        Storing them takes milliseconds.
+        """
         now_wall = clock.now_wall
         if abs(now_wall - self._stored_wall) >= MINUTE:
             self.flush(database)

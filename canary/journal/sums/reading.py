@@ -55,7 +55,10 @@ def sums_between(
 
 
 def counted_period(journal: JournalRecords, begin_wall: float, end_wall: float) -> tuple[float, float, int]:
-    """Return the begin and the end of what `sums_between` counts for a period, and the narrowest width that all its sums can have."""
+    """Return the begin and the end of what `sums_between` counts for a period.
+
+    Also return the narrowest width that all its sums can have.
+    """
     first_wall, last_wall, width_s = begin_wall, end_wall, EXACT
     for source in _sources(journal, begin_wall, stored_only=False):
         for part in source.parts(begin_wall, end_wall, EXACT):
@@ -66,7 +69,7 @@ def counted_period(journal: JournalRecords, begin_wall: float, end_wall: float) 
 
 
 def incomplete_before(journal: JournalRecords) -> float | None:
-    """Return the Unix time before which an older version had pruned heartbeats when the sums were made, or None.
+    """Return the Unix time before which an older version had pruned unsummed heartbeats, or None.
 
     It deleted delivered heartbeats first, so the figures of that time are worse than the truth.
     """
@@ -74,7 +77,7 @@ def incomplete_before(journal: JournalRecords) -> float | None:
 
 
 def last_due_wall(journal: JournalRecords) -> float | None:
-    """Return the Unix time at which the last heartbeat was due, whether it was sent, skipped or has been pruned."""
+    """Return the Unix time at which the last heartbeat was due, whether sent, skipped or pruned."""
     return _latest(last_due_of(follower) for follower in followers(journal))
 
 
@@ -109,8 +112,9 @@ class _Source:
         self._exact_times = exact_times(incidents, last_due_of(journal))
 
     def parts(self, begin_wall: float, end_wall: float, width_s: int) -> Iterator[_PeriodPart]:
-        """Divide a period into parts, in order: sums of `width_s` in the middle, and narrower ones towards both edges.
+        """Divide a period into parts, in order.
 
+        They are sums of `width_s` in the middle, and narrower ones towards both edges.
         A part for which these are not kept is widened, so it may reach beyond the period and overlap the next
         part.
         """
@@ -196,7 +200,10 @@ class _Source:
 
 
 def _cuts(begin_wall: float, end_wall: float, width_s: int) -> list[float]:
-    """Return, in order, the borders of a period, and those of the whole minutes and hours in it that are at most `width_s` wide."""
+    """Return, in order, the borders of a period, and those of the whole minutes and hours in it.
+
+    Only widths up to `width_s` count.
+    """
     cuts = {begin_wall, end_wall}
     for slot_s in (MINUTE, HOUR):
         if slot_s <= width_s:

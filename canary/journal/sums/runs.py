@@ -1,5 +1,6 @@
-"""Records what the sums cannot show: what was configured at each time, when the agent was stopped, and the planned work of that time.
+"""Records what the sums cannot show.
 
+That is what was configured at each time, when the agent was stopped, and the planned work of that time.
 The record is one note, which changes when a run begins or ends, and with each maintenance window. A journal
 of an older version has none until an agent writes it. `canary/outputs/slo/history.py` reads it.
 """
@@ -104,7 +105,7 @@ class RunLog(Struct):
 
 
 def run_log(journal: Follower, now_wall: float = inf) -> RunLog:
-    """Return the stored record, with the windows that operators have started or cancelled before this Unix time."""
+    """Return the stored record, with the windows started or cancelled before this Unix time."""
     log = journal.note(RUNS_NOTE, RunLog) or RunLog()
     stored = journal.notes(WINDOW_NOTE, MaintenanceWindow).values()
     log.note_windows(window for window in stored if min(window.begin_wall, window.end_wall) <= now_wall)

@@ -16,7 +16,10 @@ from canary.journal.sums.weighing import measured_in
 
 
 def judge_silences(sums: Iterable[Sum]) -> None:
-    """Change the sums of one slot, which come from several journals: what is known to have failed is no longer unwatched."""
+    """Change the sums of one slot, which come from several journals.
+
+    What is known to have failed is no longer unwatched.
+    """
     by_route = defaultdict[tuple[str, str, str], list[Sum]](list)
     for slot_sum in sums:
         key = slot_sum.key

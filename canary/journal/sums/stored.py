@@ -94,7 +94,7 @@ def progress_of(journal: Follower) -> SumsProgress:
 
 
 def last_due_of(journal: Follower) -> float | None:
-    """Return the Unix time at which the last heartbeat was due, whether it was sent, skipped or has been pruned.
+    """Return the Unix time at which the last heartbeat was due, whether sent, skipped or pruned.
 
     Heartbeats from before the clock was set back do not count, although their dates are later.
     """
@@ -106,7 +106,10 @@ def last_due_of(journal: Follower) -> float | None:
 
 
 def _last_due_walls(journal: Follower, after: Positions) -> list[float]:
-    """Return the due times of the last result and of the last skipped heartbeat, if these are stored after the positions."""
+    """Return the due times of the last result and of the last skipped heartbeat.
+
+    Only those count that are stored after the positions.
+    """
     after_heartbeat, after_transition = after
     walls = []
     if journal.last_heartbeat() > after_heartbeat and (closed := journal.last()):
@@ -118,8 +121,9 @@ def _last_due_walls(journal: Follower, after: Positions) -> list[float]:
 
 
 def exact_times(incidents: Iterable[Incident], last_wall: float | None) -> list[Stretch]:
-    """Return the whole minutes, as ranges in order, in which a period is counted exactly, before and after pruning.
+    """Return the whole minutes in which a period is counted exactly, before and after pruning.
 
+    They are ranges, in order.
     These are the last hour of a journal whose last heartbeat was due at `last_wall`, and the incidents of
     heartbeats. Of an incident that lasts longer than an hour, only the onset and the end belong to them.
     """
@@ -138,7 +142,7 @@ def exact_times(incidents: Iterable[Incident], last_wall: float | None) -> list[
 
 
 def is_of_probes(incident: FailureRecord) -> bool:
-    """Return True if the figures of an incident come from the sums of probes, and False if from those of heartbeats."""
+    """Return True if the figures of an incident come from the sums of probes, and not of heartbeats."""
     return incident.function != TEXT
 
 

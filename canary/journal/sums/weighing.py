@@ -1,5 +1,6 @@
-"""Weighs deliveries by the time that they stand for, so that no period, pace or number of canaries makes a time count more.
+"""Weighs deliveries by the time that they stand for.
 
+So no period, pace or number of canaries makes a time count more.
 At each moment, a share of the deliveries that are due fails. The time *down* is the integral of that share,
 and the availability is one less the time down over the time that was measured. Within a minute, the failures
 of a sum count as evenly spread. So do those of a whole hour of probes, in the sums of older versions.
@@ -25,7 +26,10 @@ Group = tuple[float, str]
 
 
 def slot_wall_of(slot_sum: Sum) -> float:
-    """Return the begin of the time whose sums are weighed together: a minute for exact ones, and else an hour or their day."""
+    """Return the begin of the time whose sums are weighed together.
+
+    That is a minute for exact ones, and else an hour or their day.
+    """
     return slot_of(slot_sum.begin_wall, MINUTE if slot_sum.width_s == EXACT else max(slot_sum.width_s, HOUR))
 
 
@@ -85,7 +89,7 @@ def share_of_time(deliveries: Availability, failed_s: float, measured_s: float) 
 
 
 def delivery_weights_s(sums: Sequence[Sum]) -> list[float]:
-    """Return, for each sum of one slot, shard and function, the seconds for which one of its regular deliveries stands."""
+    """Return the seconds for which a regular delivery stands, by sum of one slot, shard and function."""
     groups = defaultdict[Group, list[Sum]](list)
     for slot_sum in sums:
         groups[slot_sum.key.pace, slot_sum.key.receiver_region].append(slot_sum)
@@ -128,7 +132,7 @@ class TimeShare:
         self.deliveries += slot_sum.deliveries
 
     def share(self, end_wall: float = inf) -> float | None:
-        """Return the availability up to a Unix time, from 0 to 1, or None if no delivery was due and watched."""
+        """Return the availability up to a Unix time, from 0 to 1, or None if nothing was due and watched."""
         self._weigh_slot()
         measured = list(between(united(self._measured), -inf, end_wall))
         return share_of_time(self.deliveries, down_s(self._down, measured), length_s(measured))

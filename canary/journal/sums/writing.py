@@ -117,7 +117,10 @@ class SumWriter:
             self._set_progress(database, replace(self._progress, inexact=tuple(inexact)))
 
     def _store_exact(self, database: sqlite3.Connection, summer: Summer, wall: float) -> None:
-        """Store the exact sums up to this Unix time, or up to the present if that is earlier, and note that as `pruned`."""
+        """Store the exact sums up to this Unix time, and note that as `pruned`.
+
+        They end at the present if that is earlier.
+        """
         begin_wall = self._progress.pruned_wall
         # One minute more, because the rows of a minute are counted with the help of those before.
         end_wall = slot_end(wall + MINUTE, MINUTE)
@@ -140,7 +143,10 @@ class SumWriter:
         )
 
     def skip_rows(self, database: sqlite3.Connection) -> None:
-        """Move the progress past the rows that `update` would count next: one slice of them, or all if they are few."""
+        """Move the progress past the rows that `update` would count next.
+
+        That is one slice of them, or all if they are few.
+        """
         journal = self._journal
         progress = progress_of(journal)
         end_wall = None
@@ -182,7 +188,7 @@ class SumWriter:
         return self._summer
 
     def _go_back(self, database: sqlite3.Connection, before: Positions, now_wall: float) -> Summer:
-        """Continue at `now_wall`, although rows with later dates are counted already, because the clock was set back.
+        """Continue at `now_wall` after the clock was set back, although later rows are counted already.
 
         The progress would otherwise claim that the new rows are in the sums. From here on, positions separate
         them from the old ones.

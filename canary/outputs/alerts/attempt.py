@@ -66,7 +66,7 @@ class AttemptResult:
 
 @dataclass(frozen=True, slots=True)
 class HttpRequest:
-    """An HTTP request that sends a notification, with the HTTP status codes after which it is not tried again."""
+    """An HTTP request that sends a notification, with the status codes after which it is not tried again."""
 
     url: str
     body: bytes = b""
@@ -187,7 +187,7 @@ async def _beginning(response: httpx.Response) -> bytes:
 
 
 def refusal_in(body: bytes) -> str:
-    """Return why this body of a 2xx answer is not that of an API which accepts the request, or an empty string."""
+    """Return why this body of a 2xx answer is not that of an accepted request, or an empty string."""
     if re.match(rb"\s*<(!doctype html|html)", body, re.IGNORECASE):
         return "the answer is a web page, such as that of a login; check the URL"
     if re.match(rb"Webhook message delivery failed|Microsoft Teams endpoint returned HTTP error", body):
@@ -196,7 +196,7 @@ def refusal_in(body: bytes) -> str:
 
 
 def json_refusal_in(body: bytes) -> str:
-    """Return a reason if the body is JSON that reports an error, such as `{"ok": false}`, else an empty string."""
+    """Return a reason if a JSON body reports an error, such as `{"ok": false}`, else an empty string."""
     try:
         answer = msgspec.json.decode(body, type=dict[str, object])
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -209,7 +209,10 @@ def json_refusal_in(body: bytes) -> str:
 
 
 def extended_url(url: str, path: str, query: str = "") -> str:
-    """Return `url` with `path`, which begins with a slash, after its own path, and with `query` after its own query."""
+    """Return `url` with `path` after its own path, and `query` after its own query.
+
+    `path` begins with a slash.
+    """
     parts = urlsplit(url)
     queries = "&".join(filter(None, (parts.query, query)))
     return parts._replace(path=parts.path.rstrip("/") + path, query=queries).geturl()

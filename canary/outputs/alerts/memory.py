@@ -1,4 +1,4 @@
-"""What the notifier remembers beside its cursors, so that a changed configuration does not change what was sent.
+"""What the notifier remembers beside its cursors, so that a changed configuration keeps what was sent.
 
 It is one note in the journal. Journals of earlier versions have none; their cursors are numbered by the order
 of the addresses in the configuration. This module is pure.
@@ -115,7 +115,7 @@ class AlertMemory(Struct):
                 del self.absences[name]
 
     def assign(self, destination: str, addresses: Sequence[str]) -> list[int]:
-        """Give each address of a destination the number of a cursor, and return the numbers of removed addresses.
+        """Give each address of a destination a cursor's number, and return the numbers of removed addresses.
 
         An address keeps its number. A new one gets the lowest that is free, which may be that of a removed
         one.

@@ -93,7 +93,7 @@ class NotifiedPart(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Notification:
-    """A message to the operators about a failure of the chat service, about a fault of an agent, or a test."""
+    """A message to the operators about a failure of the chat, about a fault of an agent, or a test."""
 
     about: Literal["incident", "blind", "clock", "agent", "test"]
     """`agent` is another agent that does not answer."""
@@ -363,15 +363,19 @@ def notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notificati
 
 
 def with_incident(notice: Notification, merged: Incident, peers: Iterable[str]) -> Notification:
-    """Return an agent's notification with the figures of `merged`, to which the agents named `peers` have contributed."""
+    """Return an agent's notification with the figures of `merged`.
+
+    The agents named `peers` have contributed to them.
+    """
     event = IncidentChanged(merged, Change.UPDATED, "", notice.at_wall, notice.occasion)
     seen_from = tuple(sorted({notice.origin.agent, *peers}))
     return replace(notification_of(event, notice.origin), seen_from=seen_from)
 
 
 def minimal_notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notification:
-    """Return a notification with only the kind and the shards of a failure, for an event on which `notification_of` fails.
+    """Return a notification with only the kind and the shards of a failure.
 
+    It is for an event on which `notification_of` fails.
     Receivers get the same subject and labels as from the full one, so either one ends an alert that the other
     has opened.
     """

@@ -1,5 +1,6 @@
-"""Sends alerts about incidents and about faults of the agent itself to the configured destinations, until each has accepted them.
+"""Sends alerts about incidents and about faults of the agent itself.
 
+Each configured destination gets them until it has accepted them.
 Each address of each destination has a cursor of its own in the journal. The cursor moves
 only past what the destination accepted or rejected for good. An outage, a restart or a kill -9 therefore
 delays alerts but loses none, and a destination that hangs delays no other. A destination that was down

@@ -1,4 +1,4 @@
-"""The keys of alerts that agents have in common without a common log: with a released version, or across a cut link.
+"""The keys of alerts that agents have in common without a common log, as across a cut link.
 
 Each of them sends its own events, and PagerDuty joins those with one key. An agent lists its keys in `alerts`
 of its status, which is all that a released version reads. One that finds no key there computes it from shard,

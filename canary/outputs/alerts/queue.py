@@ -147,7 +147,7 @@ class NotificationQueue:
             self._read = position
 
     def add_unwritten(self, notice: Notification) -> None:
-        """Queue a notification about an event that is not in the journal yet, because the disk is slow or full.
+        """Queue a notification about an event that is not in the journal yet, as the disk is slow or full.
 
         `cursor` stays below the event until the destination accepts the notification.
         """
@@ -180,7 +180,7 @@ class NotificationQueue:
         return known.notice if known else None
 
     def next_due(self, now: float) -> DueNotification | None:
-        """Return the notification that is urgent, or else has waited longest, among those that may be sent now.
+        """Return the notification that is urgent, or else has waited longest, among those that are due.
 
         It stays in the queue until `settle` is called. `now` is on trio's clock.
         """
@@ -220,7 +220,7 @@ class NotificationQueue:
         return min([*ready, *(previous.refresh_at for previous in self._refreshed())], default=math.inf)
 
     def settle(self, letter: DueNotification, now: float) -> None:
-        """Remove a result of `next_due` from the queue, because the destination has accepted it or refused it for good.
+        """Remove a result of `next_due` from the queue, after it was accepted or refused for good.
 
         The next update about the same failure is sent `update_s` later at the earliest. `now` is on trio's
         clock.

@@ -23,8 +23,8 @@ REPEAT_MIN_S = 60.0
 LOOPBACK = re.compile(r"//([^/]*@)?(localhost|127\.[0-9.]+|\[::1\])(?![\w.-])", re.IGNORECASE)
 
 REPEAT_KEY = {
-    "repeat": "Sends a reminder if an incident is still open this long after the last message about it, such as "
-    '`"1h"`. At least `"1m"`. Default: no reminders.'
+    "repeat": "Sends a reminder if an incident is still open this long after the last message about it, "
+    'such as `"1h"`. At least `"1m"`. Default: no reminders.'
 }
 
 
@@ -94,7 +94,7 @@ class Receiver(ABC):
     @staticmethod
     @abstractmethod
     def read(table: Table, /) -> Destination:
-        """Return the destination that a table `[alerts.NAME]` describes, and report its problems to the table.
+        """Return the destination that a table `[alerts.NAME]` describes, and report its problems there.
 
         A setting that `Destination` has no field for belongs in a subclass of it.
         """
@@ -104,7 +104,7 @@ class Receiver(ABC):
         """Make one attempt, with the present content of all secrets. The result must contain no secret."""
 
     def addresses(self) -> dict[str, Secret]:
-        """Return the addresses that get every notification, each under a key that identifies it across reloads.
+        """Return the addresses that get every notification, each under a key that lasts across reloads.
 
         The only URL of a destination has an empty key, so that a renewed URL continues where the old one
         stopped.
@@ -132,7 +132,8 @@ class Receiver(ABC):
         """
         identity = f"{self.destination.kind} {self.identity(address)}"
         if self.needs(address).keys:
-            identity += " with keys"  # the log of a released version has none, so that agent must not send for this one
+            # The log of a released version has none, so that agent must not send for this one.
+            identity += " with keys"
         return blake2b(identity.encode(errors="replace"), digest_size=6).hexdigest()
 
     def observe(self, event: Any) -> None:  # noqa: B027 - optional
@@ -142,7 +143,7 @@ class Receiver(ABC):
         """
 
     def observe_success(self, at: float) -> None:  # noqa: B027 - optional
-        """Take the monotonic time of deliveries that went well, in place of their events: see `FailureHandler`."""
+        """Take the monotonic time of good deliveries, in place of their events: see `FailureHandler`."""
 
     async def run(self) -> None:  # noqa: B027 - optional
         """Do other work while the agent runs. It is called again after a bug, and cancelled at the end."""

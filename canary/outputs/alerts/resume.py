@@ -84,13 +84,17 @@ class StoredAlerts:
         return cursors
 
     def last_events(self, up_to: int, resolved_for_s: float) -> list[AlertEvent]:
-        """Return the last event up to this position about each subject that is open, or has ended within `resolved_for_s`."""
+        """Return the last event up to this position about each subject that is open.
+
+        Subjects that have ended within `resolved_for_s` count too.
+        """
         read = partial(self._last_events, up_to, resolved_for_s)
         return list(self._read("the open incidents", read, dict[int, AlertEvent]()).values())
 
     def rows_after(self, position: int, limit: int) -> tuple[list[TransitionRow], int, str]:
-        """Return the next rows that cause notifications, the position up to which there are no others, and why one was left out.
+        """Return the next rows that cause notifications.
 
+        Also return the position up to which there are no others, and why one was left out.
         Raises JournalError if the file cannot be read: its rows may be there again after a repair.
         """
         newest = self.follower.newest_transition()  # first, so that later rows have a higher position

@@ -18,7 +18,7 @@ RETRY_ASKED_MAX_S = 600.0
 
 
 class Retries:
-    """Counts failed attempts to send notifications to one destination, and decides how long to wait before the next one.
+    """Counts failed attempts to notify one destination, and decides how long to wait before the next one.
 
     `say` is called with a line of text when the destination starts to fail, fails for another reason, or
     works again. `first_s` is the first pause.

@@ -34,7 +34,7 @@ class _OpenAlert(msgspec.Struct):
 
 
 def read_open_alerts(answer: bytes) -> list[Labels] | None:
-    """Return the labels of each alert in an answer to `GET /api/v2/alerts`, or None if it is no such answer."""
+    """Return the labels of each alert in an answer to `GET /api/v2/alerts`, or None for other answers."""
     try:
         return [alert.labels for alert in msgspec.json.decode(answer, type=list[_OpenAlert])]
     except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -60,8 +60,9 @@ class SharedAlerts:
         self._answers = [*recent, (now, found)]
 
     def may_end(self, labels: Labels) -> bool:
-        """Return True if the server has had no alert with these labels for `missing_s`, so that its end may be posted.
+        """Return True if the server has had no alert with these labels for `missing_s`.
 
+        Its end may then be posted.
         A label with an empty value counts as absent, because Alertmanager removes it.
         """
         present = {name: value for name, value in labels.items() if value}

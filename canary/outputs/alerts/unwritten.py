@@ -1,5 +1,6 @@
-"""Finds the notifications whose events the journal does not store in time, so that alerts do not depend on the disk.
+"""Finds the notifications whose events the journal does not store in time.
 
+So alerts do not depend on the disk.
 The agent passes each event to the journal and to `UnwrittenNotifications`. Normally the notifier reads the
 event back from the journal within a second. If the disk is full or hangs, it takes the event from here
 instead. This module is pure.
@@ -19,7 +20,7 @@ _Identity = tuple[str, float, str, tuple[str, ...], bool]
 
 
 class UnwrittenNotifications:
-    """Keeps notifications in memory, so that they can be sent even if the journal cannot store their events."""
+    """Keeps notifications in memory, so that they can be sent even if the journal fails."""
 
     def __init__(self) -> None:
         self._waiting: dict[_Identity, tuple[Notification, float]] = {}
@@ -51,7 +52,7 @@ class UnwrittenNotifications:
         return overdue
 
     def was_taken(self, notice: Notification) -> bool:
-        """Return True if `take_overdue` has already returned this notification, so that it is not sent a second time.
+        """Return True if `take_overdue` has already returned this notification, so that it is sent only once.
 
         Call this when its event appears in the journal. The result is also True for an event of an earlier
         run that the journal stores only now, if a later state of its subject was sent from memory.

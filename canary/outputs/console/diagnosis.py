@@ -101,7 +101,7 @@ def diagnose(
 
 
 def sessions_text(events: Sequence[Detached]) -> str:
-    """Return the first canary that lost or did not get a session, the number of the others, and its reason."""
+    """Return the first canary that lost or got no session, the number of the others, and its reason."""
     return f"{events[0].canary}{_others_text(events)}: {one_line(events[0].reason)}"
 
 

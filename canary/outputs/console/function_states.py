@@ -40,7 +40,7 @@ _CELL_WIDTH = len(CELL_WORDS[PAGE]) + 2
 def function_lines(
     functions: Iterable[FunctionStatus], width: int, rows_max: int | None = None
 ) -> Iterator[Text]:
-    """Yield, for each shard, a row for each function that fails, gravest first, and then the names of the others.
+    """Yield, for each shard, a row for each failing function, gravest first, then the names of the others.
 
     No line is longer than `width`. With `rows_max`, further rows are only counted, and each list of names
     takes one line.

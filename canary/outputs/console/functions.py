@@ -109,7 +109,10 @@ def function_error_text(checked: CheckedFunction) -> str:
 
 
 def function_cases(functions: Iterable[CheckedFunction]) -> Iterator[Case]:
-    """Yield a JUnit case for each function on each node, and checked for the function itself if no node has its result."""
+    """Yield a JUnit case for each function on each node.
+
+    The function itself gets one if no node has its result.
+    """
     for checked in functions:
         for node, state in checked.nodes.items():
             yield _case(checked, f"{checked.function} on {node}", state)
@@ -145,7 +148,7 @@ class CheckedFunctionTables:
 
 
 def _table(shard: str, functions: Sequence[CheckedFunction], width: int) -> list[Text]:
-    """Return the first layout that fits: columns with full names of nodes, columns with short names, or no columns."""
+    """Return the first fitting layout: columns with full names of nodes, with short names, or no columns."""
     nodes = sorted({node for checked in functions for node in checked.nodes})
     title = Text(f"functions of {shard}", "bold")
     rows = []

@@ -1,5 +1,6 @@
-"""Draws the live screen: the overall state, the delivery matrices, latencies, open incidents, and the latest log entries.
+"""Draws the live screen.
 
+It has the overall state, the delivery matrices, latencies, open incidents, and the latest log entries.
 `ScreenState` collects the events, `render` draws a state at a given size, and `run_screen` does both until
 the events end. A word or a mark repeats what each colour means.
 """
@@ -153,8 +154,9 @@ class _Detail(IntEnum):
 
 
 def render(state: ScreenState, width: int, height: int) -> RenderableType:
-    """Return the live screen for `width` columns and `height` lines: open incidents, the shards, and the latest log entries.
+    """Return the live screen for `width` columns and `height` lines.
 
+    It has open incidents, the shards, and the latest log entries.
     A low terminal gets less detail, and then loses the last lines. So the next step comes early.
     """
     if state.now == -math.inf:

@@ -1,4 +1,4 @@
-"""Draws a spot check while it runs: canaries that still wait for a session, then the delivery matrix as it fills.
+"""Draws a spot check while it runs: canaries that wait for a session, then the delivery matrix as it fills.
 
 `show_live` in `redrawing.py` shows it. The final result comes from `summary.py`.
 """
@@ -67,7 +67,7 @@ class SpotCheckView:
         self._silent = summary.silent_nodes
 
     def render(self, width: int, height: int) -> RenderableType:
-        """Return the progress of the running `canary check` command as text for a terminal with `width` columns.
+        """Return the progress of the running `canary check` as text for a terminal with `width` columns.
 
         `height` is ignored, because the terminal cuts off the lines that do not fit.
         """

@@ -72,7 +72,7 @@ GRID_ROWS_MAX, GRID_WIDTH_MAX = 6, 120
 
 
 class ExampleTrace(msgspec.Struct, frozen=True):
-    """A message that was not delivered correctly, with the id of its trace and the URL that shows the trace."""
+    """A message that was not delivered correctly, with the id and the URL of its trace."""
 
     heartbeat: str
     trace_id: str

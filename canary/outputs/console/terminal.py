@@ -18,7 +18,7 @@ from rich.text import Text
 
 
 class TextConsole(Console):
-    """A Rich console that prints text exactly as it is, but without control characters, in tables and in `Text` too.
+    """A Rich console that prints text as it is, but without control characters, also in tables and `Text`.
 
     It interprets neither markup (`[red]`) nor emoji codes (`:bird:`): use `Text` and styles instead. Colours
     and cursor movements of Rich itself are kept.
@@ -79,7 +79,7 @@ class WrappedText:
 
 
 def wrap(text: str, width: int) -> str:
-    """Return the text with line breaks between words, as `WrappedText` prints it in a terminal with `width` columns."""
+    """Return the text with line breaks between words, as `WrappedText` prints it in `width` columns."""
     return "\n".join(_wrapped(line, width) for line in text.split("\n"))
 
 

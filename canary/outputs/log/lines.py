@@ -77,7 +77,7 @@ def _record_bug(error: Exception) -> None:
 
 
 def json_line(event: Event, wall_offset_s: float) -> str:
-    """Return an event as one line of JSON with its line end, such as `{"event":"sent","wall":1607513283.2,...}`.
+    """Return an event as a line of JSON with its end, such as `{"event":"sent","wall":1607513283.2,...}`.
 
     `wall_offset_s` is Unix time minus the agent's monotonic time, in seconds. Characters that are not
     printable are escaped.

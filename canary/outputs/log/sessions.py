@@ -1,4 +1,4 @@
-"""Follows the sessions of the canaries and the builds of the nodes, so that a log can leave out routine renewals."""
+"""Follows the canaries' sessions and the nodes' builds, so that a log can leave out routine renewals."""
 
 from canary.events import UNKNOWN, Attached, CanaryName, Detached
 

@@ -32,7 +32,7 @@ UNITS = {"s": "_seconds", "By": "_bytes", "1": "_ratio", "": ""}
 
 
 def exposition(families: Iterable[Family], constant: Mapping[str, str], accept: str) -> tuple[str, bytes]:
-    """Return the content type and body of all metrics, in the Prometheus format that the `Accept` header selects.
+    """Return the content type and body of all metrics, in the Prometheus format that `Accept` selects.
 
     The labels `constant` are added to every metric.
     """
@@ -92,7 +92,7 @@ def prometheus_name(instrument: Instrument) -> str:
 
 
 class ClassicBucket(NamedTuple):
-    """A bucket of a Prometheus histogram: its upper bound, the number of values up to it, and the latest exemplar."""
+    """A Prometheus bucket: its upper bound, the number of values up to it, and the latest exemplar."""
 
     bound: float
     cumulative: int
@@ -100,7 +100,7 @@ class ClassicBucket(NamedTuple):
 
 
 def classic_buckets(histogram: Histogram) -> Iterator[ClassicBucket]:
-    """Convert a histogram to the buckets of a classic Prometheus histogram, and yield them in ascending order.
+    """Yield a histogram as the buckets of a classic Prometheus histogram, in ascending order.
 
     Each bucket has an upper bound and the number of all values up to it. The bounds are powers of two, and
     the last one is infinite.

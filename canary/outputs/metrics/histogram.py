@@ -1,4 +1,4 @@
-"""A histogram with exponential buckets, from which the classic and the native form of Prometheus follow exactly."""
+"""A histogram with exponential buckets, from which Prometheus's classic and native forms follow exactly."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -21,7 +21,7 @@ SMALLEST = 2.0**-20
 
 
 class Exemplar(NamedTuple):
-    """One value of a histogram, with the id of the trace that explains it, and the Unix time at which it was measured."""
+    """One value of a histogram, with the id of the trace that explains it, and its Unix time."""
 
     value: float
     trace_id: str
@@ -39,7 +39,10 @@ Most indexes of buckets are negative, and Python would create each one again.
 
 @dataclass(slots=True)
 class Histogram:
-    """A histogram with exponential buckets: `buckets[i]` counts the values above 2^(i/8) and up to 2^((i+1)/8)."""
+    """A histogram with exponential buckets.
+
+    `buckets[i]` counts the values above 2^(i/8) and up to 2^((i+1)/8).
+    """
 
     buckets: Counter[int] = field(default_factory=Counter)
     zeros: int = 0

@@ -153,7 +153,7 @@ class MeasuredValues(NamedTuple):
 
 @dataclass(slots=True)
 class _RouteCounts:
-    """The number of heartbeats on one route for each result, and the latency histogram of its pair of regions."""
+    """The number of heartbeats on one route by result, and the latency histogram of its pair of regions."""
 
     labels: LabelValues
     latency: Histogram

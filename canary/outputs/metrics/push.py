@@ -118,7 +118,7 @@ async def keep_pushing(
     constant: Mapping[str, str] = MappingProxyType({}),
     started_wall: float | None = None,
 ) -> None:
-    """Send the result of `collect` to a collector every `interval_s` seconds until cancelled, and once more at the end.
+    """Send the result of `collect` to a collector every `interval_s` until cancelled, and once at the end.
 
     Args:
         clock: returns the present Unix time.

@@ -87,7 +87,7 @@ class ExportOutcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ExportAnswer:
-    """The answer of a trace or metrics collector to one request: its result, the error text, and when to try again."""
+    """A collector's answer to one request: its result, the error text, and when to try again."""
 
     outcome: ExportOutcome = ExportOutcome.ACCEPTED
     reason: str = ""
@@ -127,7 +127,7 @@ def deliver(
     settled: Callable[[Sequence[T], ExportAnswer], None],
     size: Callable[[T], int] = _equal_size,
 ) -> ExportAnswer:
-    """Send groups of items, such as spans, to a collector until it has accepted or refused all, or is unavailable.
+    """Send groups of items, such as spans, to a collector until it accepts or refuses all, or is unavailable.
 
     The last group of `waiting` is sent first. Each finished group is removed and passed to `settled` with its
     answer. A refused group is halved by `size` until the refused items are found, so that the others are

@@ -1,5 +1,6 @@
-"""Reads how to reach an OTLP collector: from the configured endpoint and the standard OTEL_EXPORTER_OTLP_* variables.
+"""Reads how to reach an OTLP collector.
 
+That follows from the configured endpoint and the standard OTEL_EXPORTER_OTLP_* variables.
 The variables are those of the OpenTelemetry specification, `specification/protocol/exporter.md`. A variable
 for one signal (OTEL_EXPORTER_OTLP_TRACES_HEADERS) takes precedence over the general one
 (OTEL_EXPORTER_OTLP_HEADERS).
@@ -113,7 +114,7 @@ class OtlpSettings:
 def read_settings(
     signal: str, endpoint: str | None, protocol: str, environ: Mapping[str, str] = os.environ
 ) -> OtlpSettings:
-    """Return the settings for sending `signal` (`traces` or `metrics`) with `protocol` (`http/protobuf` or `grpc`).
+    """Return the settings for `signal` (`traces` or `metrics`) with `protocol` (`http/protobuf` or `grpc`).
 
     `endpoint` is a URL such as http://collector:4318, and may already have the path of a signal (/v1/traces).
     If it is None or empty, the standard variables such as OTEL_EXPORTER_OTLP_ENDPOINT apply. An invalid
@@ -150,7 +151,10 @@ def read_settings(
 
 
 def protocol_at(url: str, environ: Mapping[str, str] = os.environ) -> str:
-    """Return the protocol for traces to a valid URL from the command line: by its port, or else by the environment."""
+    """Return the protocol for traces to a valid URL from the command line.
+
+    It follows from its port, or else from the environment.
+    """
     named = environ.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or environ.get("OTEL_EXPORTER_OTLP_PROTOCOL")
     by_port = (protocol for protocol, port in PORTS.items() if port == urlsplit(url).port)
     return next(by_port, "grpc" if named == "grpc" else "http/protobuf")

@@ -1,4 +1,7 @@
-"""Words the top of the live page: its title, a card for each open incident of the fleet, and one for agents that do not answer."""
+"""Words the top of the live page.
+
+That is its title, a card for each open incident of the fleet, and one for agents that do not answer.
+"""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

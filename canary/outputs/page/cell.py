@@ -1,4 +1,4 @@
-"""Collects what a cell of the grid opens: the state in each region, the nodes, and this agent's last results."""
+"""Collects what a cell of the grid opens: the state in each region, the nodes, and the last results here."""
 
 from typing import NamedTuple
 from urllib.parse import urlencode
@@ -48,7 +48,10 @@ class OpenedCell(NamedTuple):
 
 
 class LastResults(NamedTuple):
-    """The latest heartbeats or probes, newest first, and the trace of the latest failure or else of the latest result."""
+    """The latest heartbeats or probes, newest first.
+
+    It also has the trace of the latest failure or else of the latest result.
+    """
 
     heartbeats: list[FoundHeartbeat]
     probes: list[Probed]

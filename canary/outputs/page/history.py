@@ -279,7 +279,10 @@ class History:
         return [one for one in self._incidents if shard in one.shards]
 
     def last_hour(self) -> dict[str, list[tuple[float, Availability]]]:
-        """Return for each shard the last hour in HOUR_BARS parts, oldest first: when each begins, and its deliveries."""
+        """Return for each shard the last hour in HOUR_BARS parts, oldest first.
+
+        Each has its beginning and its deliveries.
+        """
         first = int(self._clock() // HOUR_BAR_S) + 1 - HOUR_BARS
         counts = defaultdict[str, defaultdict[int, Availability]](lambda: defaultdict(Availability))
         with self._lock:

@@ -1,4 +1,4 @@
-"""Arranges the fleet's results by node: the matrix of a shard's text messages, and the table of its functions."""
+"""Arranges the fleet's results by node: a shard's matrix of text messages, and its table of functions."""
 
 from collections.abc import Collection, Iterator
 from functools import lru_cache

@@ -98,7 +98,10 @@ class PageProcess:
     _process: trio.Process | None = None
 
     async def ask(self, path: str, query: str, status: AgentStatus) -> HttpResponse:
-        """Return the page for this URL and the agent's present `status`, or status 503 if it is not ready within 30 s."""
+        """Return the page for this URL and the agent's present `status`.
+
+        It has status 503 if it is not ready within 30 s.
+        """
         if len(self._waiting) >= WAITING_MAX:
             return _unavailable("too many requests are waiting; try again later")
         self._number += 1
@@ -119,7 +122,10 @@ class PageProcess:
         return waiting.response or _unavailable("the page could not be made; try again")
 
     async def run(self) -> None:
-        """Start the process when a page is requested, and stop it after IDLE_S without a request, until cancelled."""
+        """Start the process at a request for a page, and stop it after IDLE_S without one.
+
+        This runs until cancelled.
+        """
         while True:
             await self._asked.wait()
             try:

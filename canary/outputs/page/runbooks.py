@@ -18,13 +18,19 @@ FIRST_STEPS = "Do now"
 
 @cache
 def runbook(name: str) -> Markup:
-    """Return the runbook for a kind of failure, such as `undelivered`, as HTML, or an empty text if there is none."""
+    """Return the runbook for a kind of failure, such as `undelivered`, as HTML.
+
+    It is empty if there is none.
+    """
     return _html(_tokens(name))
 
 
 @cache
 def first_steps(name: str) -> Markup:
-    """Return the section `Do now` of the runbook for a kind of failure as HTML, or an empty text if there is none."""
+    """Return the section `Do now` of the runbook for a kind of failure as HTML.
+
+    It is empty if there is none.
+    """
     return _html(list(_section(_tokens(name), FIRST_STEPS)))
 
 

@@ -1,4 +1,4 @@
-"""The pages that an agent serves beside its metrics: the live page with all that it links to, and `/api/status`.
+"""The pages that an agent serves beside its metrics: the live page with its linked pages, and `/api/status`.
 
     /            the live page
     /events      the parts of the live page that change, as server-sent events
@@ -78,7 +78,7 @@ class PageSite:
         self._updates = {span: _Updates(self._parts_of(span), self.update_s) for span in SPANS}
 
     async def run(self) -> None:
-        """Render web pages when browsers request them, and update those that browsers show, until cancelled."""
+        """Render pages when browsers request them, and update those that browsers show, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_running, PART, self._process.run)
             for updates in self._updates.values():
@@ -160,7 +160,7 @@ class _Updates:
             self._waiting -= 1
 
     def all_parts(self) -> bytes:
-        """Return an update with all changing parts of the web page, for a browser that has missed an update."""
+        """Return an update with all changing parts of the page, for a browser that has missed an update."""
         return _event(self._parts)
 
 

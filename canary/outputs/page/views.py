@@ -1,5 +1,6 @@
-"""Renders the live page and the pages behind it: a cell of its grid, heartbeats, one heartbeat, an incident, a runbook.
+"""Renders the live page and the pages behind it.
 
+These show a cell of its grid, heartbeats, one heartbeat, an incident, a runbook.
 All links are relative to the folder of the live page, so that a reverse proxy may serve it below any path.
 The templates escape every text, and the Content-Security-Policy allows only the page's own script.
 """
@@ -349,7 +350,7 @@ def _wall(arguments: Mapping[str, str], name: str) -> float | None:
 
 
 def _where_text(wanted: HeartbeatFilter) -> str:
-    """Return the conditions of a search for heartbeats as text, such as `on us-east, accepted by us-east-1`."""
+    """Return the conditions of a search as text, such as `on us-east, accepted by us-east-1`."""
     region = f" in {wanted.receiver_region}" if wanted.receiver_region not in ("", DEFAULT_REGION) else ""
     clauses = [
         f"on {wanted.shard}" if wanted.shard else "",

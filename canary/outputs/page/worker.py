@@ -1,4 +1,4 @@
-"""The process that renders the live page: reads requests from standard input, writes the answers to standard output.
+"""The process that renders the live page: reads requests from stdin, and writes the answers to stdout.
 
 Requests that only need the state of the agent are answered at once. Those that search the journal wait for a
 thread, so that they do not delay the others.

@@ -1,5 +1,6 @@
-"""Positions everything that is drawn over time: the axis, lanes, verdicts, latencies and the spans of one heartbeat.
+"""Positions everything that is drawn over time.
 
+That is the axis, lanes, verdicts, latencies and the spans of one heartbeat.
 Positions are percentages of the width, so the same drawing fits every screen and all charts share one time
 axis. `charts.html.jinja` contains the markup.
 """
@@ -70,8 +71,9 @@ class Tick(NamedTuple):
 
 
 def ticks(shown: TimeSpan) -> Iterator[Tick]:
-    """Yield the labels of the time axis for the period `shown`: round times of day, such as `12:30`, or dates if it is long.
+    """Yield the labels of the time axis for the period `shown`.
 
+    They are round times of day, such as `12:30`, or dates if it is long.
     If the period lasts a day or more and the labels are times of day, midnight has the date instead.
     """
     scale, lasted_s = Scale(shown), shown.lasted_s
@@ -287,8 +289,9 @@ class LatencyChart(NamedTuple):
 def latency_charts(
     steps: Sequence[ChartStep], step_s: float, silences: Sequence[TimeSpan], scale: Scale
 ) -> Iterator[LatencyChart]:
-    """Yield a chart of the latencies within a region and one of those between regions, on the same logarithmic scale.
+    """Yield a chart of the latencies within a region and one of those between regions.
 
+    Both have the same logarithmic scale.
     A chart without any latency is left out. The lines are interrupted during `silences`.
     """
     kinds = {
@@ -345,7 +348,7 @@ def _latency_label(seconds: float) -> str:
 
 
 class TraceLink(NamedTuple):
-    """A heartbeat, the id of its trace, and the URL of the page that shows the trace, or an empty text if there is none."""
+    """A heartbeat, the id of its trace, and the URL that shows the trace, which is empty if there is none."""
 
     heartbeat: str
     trace: str

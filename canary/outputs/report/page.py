@@ -1,5 +1,6 @@
-"""Draws a report as one HTML file without scripts or external files, so that it can be mailed, printed, and opened years later.
+"""Draws a report as one HTML file without scripts or external files.
 
+So it can be mailed, printed, and opened years later.
 Some texts come from the shard. The template escapes them, and the page's Content-Security-Policy forbids
 loading and running anything, in case one is missed. `page.html.jinja` holds the wording and the style.
 """

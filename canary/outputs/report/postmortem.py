@@ -1,5 +1,6 @@
-"""Writes a report as Markdown, as the start of a post-mortem: the known facts, and headings for what people must find out.
+"""Writes a report as Markdown, as the start of a post-mortem.
 
+It has the known facts, and headings for what people must find out.
 Text from outside is escaped, so that it cannot become a heading, a link or HTML.
 """
 
@@ -100,7 +101,7 @@ def _impact(report: Report) -> Iterator[str]:
 
 
 def _timeline(report: Report, incident: Incident) -> Iterator[str]:
-    """Yield the lines of a Markdown table of what happened in an incident: its beginning, new server builds, and alarms."""
+    """Yield the lines of a Markdown table of an incident's beginning, new builds and alarms."""
     yield "| time | what | |"
     yield "|---|---|---|"
     # Sessions are not listed here; the page has them.
@@ -134,7 +135,7 @@ def _onset_and_end(incident: Incident) -> tuple[str, str]:
 
 
 def _builds(report: Report) -> Iterator[tuple[float, str, str]]:
-    """Yield a table row for each change of a chat server's software, such as `us-1 runs good-2, was good-1`."""
+    """Yield a table row for each change of a node's build, such as `us-1 runs good-2, was good-1`."""
     for lane in report.nodes:
         for before, after in pairwise(lane.segments):
             if before.text != after.text:

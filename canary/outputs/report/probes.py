@@ -1,4 +1,7 @@
-"""Reads what a report shows about probes beside their sums: failed ones as examples, and the functions that were not well."""
+"""Reads what a report shows about probes beside their sums.
+
+That is failed ones as examples, and the functions that were not well.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -41,7 +44,7 @@ class FunctionFigures(Struct, frozen=True):
 def example_probes(
     journal: JournalRecords, incident: Incident, counted: TimeSpan
 ) -> tuple[ExampleProbe, ...]:
-    """Return the examples of a function's incident or, if the journal no longer has them, its last failed probes."""
+    """Return the examples of a function's incident or, if they are pruned, its last failed probes."""
     probes = []
     for name in incident.examples:
         probes += [row.probed for row in journal.round(name) if row.probed.id == name]
@@ -65,7 +68,10 @@ def _example(journal: JournalRecords, probed: Probed) -> ExampleProbe:
 
 
 def function_figures(journal: JournalRecords, span: TimeSpan) -> tuple[FunctionFigures, ...]:
-    """Return the functions of which a probe failed in a period, the worst first, and then those that were mostly not judged."""
+    """Return the functions of which a probe failed in a period, the worst first.
+
+    Those that were mostly not judged follow.
+    """
     totals = defaultdict[tuple[str, str], TimeShare](TimeShare)
     for probe_sum in probe_sums_between(journal, span.begin_wall, span.end_wall):
         totals[probe_sum.key.shard, probe_sum.key.function].add(probe_sum)
@@ -81,7 +87,10 @@ def function_figures(journal: JournalRecords, span: TimeSpan) -> tuple[FunctionF
 
 
 def functions_sentence(functions: Sequence[FunctionFigures]) -> str:
-    """Return a sentence with the first functions that failed, and one with those that were not measured, each after a space."""
+    """Return a sentence with the first functions that failed, and one with those that were not measured.
+
+    Each begins with a space.
+    """
     failed = few_names_text(figures.function for figures in functions if figures.deliveries.failed)
     unjudged = few_names_text(figures.function for figures in functions if not figures.deliveries.failed)
     sentences = {"Probes failed": failed, "Not measured": unjudged}

@@ -1,4 +1,7 @@
-"""Reads the report about an incident or a period from a journal: it chooses the time to show, the sums and the examples."""
+"""Reads the report about an incident or a period from a journal.
+
+It chooses the time to show, the sums and the examples.
+"""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -67,8 +70,9 @@ class NothingToReport(Exception):
 
 
 def incident_report(journal: JournalRecords, incident: Incident) -> Report:
-    """Return a report about an incident and up to 60 s before and after it, as far as the journal still contains that time.
+    """Return a report about an incident and up to 60 s before and after it.
 
+    It covers only the time that the journal still contains.
     Its figures count from the first failure to the last, and its charts go on to the resolution. An incident
     that is not over ends with the last heartbeat in the journal.
     """

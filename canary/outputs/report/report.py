@@ -51,7 +51,7 @@ _NO_DELIVERIES = (Activity.CONNECT, Activity.HISTORY)
 
 
 class ReportCell(Struct, frozen=True):
-    """The number of deliveries from one chat server to another, and how many failed: a cell in a report's table."""
+    """The number of deliveries from one node to another, and how many failed: a cell in a report's table."""
 
     shard: str
     sender_node: str
@@ -77,7 +77,7 @@ class ReportCell(Struct, frozen=True):
 
 
 class Feature(Struct, frozen=True):
-    """A property of some deliveries, such as "between different servers", with the failure rate of these deliveries."""
+    """A property of some deliveries, such as "between different servers", with their failure rate."""
 
     literal: Literal
     failed: Rate
@@ -122,7 +122,7 @@ class ExampleHeartbeat(Struct, frozen=True):
 
 
 class ImpactFigure(NamedTuple):
-    """A number in a report that shows how severe an incident was: its name, its value and a detail, all as text.
+    """A number in a report for an incident's severity: its name, its value and a detail, all as text.
 
     Example: `lasted`, `1 min`, `22:15:00 to 22:16:00 UTC`.
     """
@@ -143,7 +143,10 @@ class WorstMoment(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """The data of a report about an incident or a period: what the page and the post-mortem show, and `--json` prints."""
+    """The data of a report about an incident or a period.
+
+    It is what the page and the post-mortem show, and `--json` prints.
+    """
 
     fleet: str
     headline: str
@@ -232,7 +235,10 @@ class Report(Struct, frozen=True):
 
     @property
     def is_watched(self) -> bool:
-        """True if the chat was monitored for the whole time of the report, or of its incident, without a pause of over 15 s."""
+        """True if the chat was monitored for the whole time of the report, or of its incident.
+
+        A pause of up to 15 s is allowed.
+        """
         is_whole = self.incomplete_before_wall is None and self.watched_s >= self.counted.lasted_s
         return is_whole and all(
             deliveries.unwatched_share <= UNWATCHED_MAX for deliveries in self.availability.values()
@@ -259,7 +265,7 @@ class Report(Struct, frozen=True):
         return silences(self.shown, self.steps, self.step_s)
 
     def impact(self) -> list[ImpactFigure]:
-        """Return the figures that show how severe the incident was, such as its duration and the failed deliveries.
+        """Return the figures of the incident's severity, such as its duration and the failed deliveries.
 
         If the report is not about one incident, they are those of the whole period, without a duration.
         """
@@ -336,7 +342,10 @@ class Report(Struct, frozen=True):
 
 
 def course_text(part: FailureRecord) -> str:
-    """Describe one function of an incident, such as `undelivered for 2 min; 67% at its worst, 50% on average; resolved`."""
+    """Describe one function of an incident.
+
+    An example is `undelivered for 2 min; 67% at its worst, 50% on average; resolved`.
+    """
     texts = [f"{part.kind_name} for {duration_text(part.duration_s)}"]
     if part.worst.total:
         texts.append(f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average")

@@ -1,4 +1,7 @@
-"""Counts availability, verdicts and latencies in equal steps of time, as the charts of reports and of the live page show them."""
+"""Counts availability, verdicts and latencies in equal steps of time.
+
+That is how the charts of reports and of the live page show them.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -33,7 +36,7 @@ MANY_PERIODS = 10
 
 
 class ChartStep(Struct, frozen=True):
-    """The data for one time step of a report's charts: results and latencies of the messages that were due in it."""
+    """One time step of a report's charts: results and latencies of the messages due in it."""
 
     begin_wall: float
     verdicts: dict[str, int]
@@ -114,7 +117,7 @@ class WatchedTime:
 
 
 def step_width(lasted_s: float) -> float:
-    """Return a round width in seconds, such as 60, with which a chart of `lasted_s` has at most 120 columns."""
+    """Return a round width in seconds with which a chart of `lasted_s` has up to 120 columns."""
     days = ceil(lasted_s / STEPS_MAX / 86400)
     return next((width for width in STEP_WIDTHS_S if lasted_s <= width * STEPS_MAX), days * 86400)
 
@@ -165,7 +168,7 @@ def result_delay_s(plan: DeliveryPlan | None) -> float:
 
 
 def silences(shown: TimeSpan, steps: Sequence[ChartStep], step_s: float) -> list[TimeSpan]:
-    """Return the periods within `shown` in which no heartbeat was due, so that the state of the chat is unknown.
+    """Return the periods within `shown` in which no heartbeat was due, so that the chat's state is unknown.
 
     `steps` are the columns of a chart that contain heartbeats, oldest first. Each column covers `step_s`
     seconds.

@@ -278,7 +278,7 @@ class _Lanes:
 
 
 class _FirstAndLast:
-    """A list of log entries that keeps only the first ones and the last ones, and counts those between them."""
+    """A list of log entries that keeps only the first and the last ones, and counts those between them."""
 
     def __init__(self, kept: int) -> None:
         self._kept = kept // 2

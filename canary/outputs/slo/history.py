@@ -1,4 +1,4 @@
-"""Finds out when each shard and function was in service, when planned work went on, and when its agents were stopped.
+"""Finds when each shard and function was in service, had planned work, or had stopped agents.
 
 The sums show none of this for a time in which no agent ran. It comes from the `RunLog` of each journal.
 """
@@ -83,7 +83,10 @@ class _AgentRecord:
             yield phase.begin_wall if index else -inf, end_wall
 
     def recurring_windows(self, span: TimeSpan) -> Iterator[tuple[MaintenanceWindow, Stretch]]:
-        """Yield the windows of the configuration within a period, each with the time in which that configuration applied."""
+        """Yield the windows of the configuration within a period.
+
+        Each has the time in which that configuration applied.
+        """
         for begin_wall, end_wall, setup in self.phases:
             wall = max(begin_wall, span.begin_wall)
             with suppress(ValueError):  # this machine does not have the time zone

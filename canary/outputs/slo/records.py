@@ -56,7 +56,10 @@ class ErrorBudget(Struct, frozen=True):
 
 
 class Latency(Struct, frozen=True):
-    """Quantiles of the latency of the delivered heartbeats, and the availability of the same routes, weighted by time."""
+    """Quantiles of the latency of the delivered heartbeats, and the availability of their routes.
+
+    The availability is weighted by time.
+    """
 
     availability: float | None
     count: int

@@ -70,7 +70,10 @@ def render_sections(report: LevelReport) -> Markup:
 
 
 def _sort_functions(levels: Sequence[ServiceLevel]) -> tuple[list[ServiceLevel], list[_Fold]]:
-    """Return the functions that get a row because they fell short, the worst first, and the lines for all others."""
+    """Return the functions that get a row because they fell short, the worst first.
+
+    Also return the lines for all others.
+    """
     short, unknown, good = [], [], []
     for level in levels:
         if _falls_short(level.result, level.uptime.availability):
@@ -133,7 +136,10 @@ def render_badge(label: str, levels: Sequence[ServiceLevel], failing: Failing = 
 
 
 def short_result(levels: Sequence[ServiceLevel], failing: Failing) -> tuple[str, list[str], ObjectiveResult]:
-    """Return the lowest availability of the levels as text, the notes that belong beside it, and the result that gives its colour."""
+    """Return the lowest availability of the levels as text.
+
+    Also return the notes that belong beside it, and the result that gives its colour.
+    """
     figure, notes, result = "not watched", [], ObjectiveResult.UNKNOWN
     if measured := [level for level in levels if level.uptime.availability is not None]:
         figure = level_share_text(min(measured, key=lambda level: level.uptime.availability or 0.0))

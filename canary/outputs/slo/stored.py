@@ -1,4 +1,4 @@
-"""Keeps the objectives of an agent in its journal, so that reports and the live page need no configuration file.
+"""Keeps an agent's objectives in its journal, so that reports and the live page need no configuration file.
 
 Those of a file take precedence, so that an old month can be judged by new objectives.
 """

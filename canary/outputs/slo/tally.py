@@ -1,4 +1,7 @@
-"""Adds up the sums of one shard and function by day, weighted by time, and keeps when it was measured and when it was down."""
+"""Adds up the sums of one shard and function by day, weighted by time.
+
+It keeps when it was measured and when it was down.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence

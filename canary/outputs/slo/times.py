@@ -1,4 +1,4 @@
-"""Reads the sums of a period, and divides it for each shard and function: regular or planned, watched or not."""
+"""Reads the sums of a period, and divides it by shard and function: regular or planned, watched or not."""
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence

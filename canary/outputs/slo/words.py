@@ -104,7 +104,10 @@ def _doubt_text(level: ServiceLevel) -> str:
 
 
 def notes_of(level: ServiceLevel) -> list[str]:
-    """Return what a row with the availability of a level does not show: a missed latency, doubts, and time that is left out."""
+    """Return what a row with the availability of a level does not show.
+
+    That is a missed latency, doubts, and time that is left out.
+    """
     notes = []
     latency = level.latency_budget
     if latency and latency.result is ObjectiveResult.MISSED:

@@ -1,5 +1,6 @@
-"""The present state of one agent as data: what `/api/status` returns, `canary status` shows and the live page draws.
+"""The present state of one agent as data.
 
+It is what `/api/status` returns, `canary status` shows and the live page draws.
 Programs of others read these fields: a field may be added, with a default, and none may change its meaning.
 """
 
@@ -67,7 +68,7 @@ ORDER = (PAGE, BLIND, STOPPED, TICKET, RECOVERING, SUSPECT, UNKNOWN_STATE, START
 
 
 class CellStatus(Struct, frozen=True):
-    """The share of heartbeats that arrived in time from one node to another, of the last five on each route."""
+    """The share of heartbeats that arrived in time between two nodes, of the last five on each route."""
 
     shard: str
     sender_node: str
@@ -124,7 +125,7 @@ class RegionPairStatus(PairStatus, frozen=True):
 
 
 class ShardStatus(Struct, frozen=True):
-    """The state of one shard's text messages: whether its heartbeats arrive, their latencies, and its usual loss."""
+    """The state of a shard's text: whether heartbeats arrive, their latencies, and its usual loss."""
 
     name: str
     region: str
@@ -296,7 +297,10 @@ class AgentStatus(Struct, frozen=True):
 
     @property
     def notes(self) -> list[str]:
-        """The sentences that are shown below `text`: maintenance, acknowledged faults of agents, and what is not tested."""
+        """The sentences that are shown below `text`.
+
+        They are about maintenance, acknowledged faults of agents, and what is not tested.
+        """
         acknowledged = [
             f"{acknowledgement_text(one)} [{one_line(name)}]"
             for one in self.agent_acknowledgements
@@ -306,7 +310,10 @@ class AgentStatus(Struct, frozen=True):
 
 
 def agent_name(regions: Iterable[str], instance: str = "", only_shards: Sequence[str] = ()) -> str:
-    """Return the regions of an agent, with what distinguishes it from their other agents: `eu (b)`, `eu (shard chat-2)`."""
+    """Return the regions of an agent, with what distinguishes it from their other agents.
+
+    Examples: `eu (b)`, `eu (shard chat-2)`.
+    """
     details = [instance] if instance else []
     if only_shards:
         details.append(f"{'shard' if len(only_shards) == 1 else 'shards'} {few_names_text(only_shards)}")

@@ -1,4 +1,7 @@
-"""Converts the times in the status of an agent to another clock, so that a wrong clock does not double an incident."""
+"""Converts the times in the status of an agent to another clock.
+
+So a wrong clock does not double an incident.
+"""
 
 from collections.abc import Mapping
 
@@ -13,7 +16,10 @@ SAME_CLOCK_S = 20.0
 
 
 def on_one_clock(statuses: Mapping[str, AgentStatus]) -> dict[str, AgentStatus]:
-    """Return answers that were given at about one time, each on the clock of the first agent that reports no wrong one."""
+    """Return answers that were given at about one time, on one clock.
+
+    It is that of the first agent that reports no wrong one.
+    """
     if not statuses:
         return {}
     right_wall = min(statuses.values(), key=lambda status: bool(status.clock)).wall

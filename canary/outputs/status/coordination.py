@@ -31,7 +31,7 @@ class PeerStatus(Struct, frozen=True):
 
 
 class Thread(Struct, frozen=True):
-    """Identifies all messages about one failure, by the agent that sent the first one and its subject there."""
+    """Identifies all messages about one failure, by the agent that sent the first and its subject there."""
 
     fleet: str
     agent: str

@@ -11,7 +11,7 @@ from canary.outputs.traces.builder import resource_of
 
 
 def failing_stage(attempt: Attempted) -> Stage | None:
-    """Return the stage at which an attempt has failed: the last one with an error, and within that the innermost."""
+    """Return the stage at which an attempt has failed: the innermost of the last one with an error."""
     found = None
     for stage in reversed(attempt.stages if attempt.error else ()):
         if stage.error_type and (found is None or stage.parent_id == found.span_id):

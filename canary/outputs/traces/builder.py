@@ -93,8 +93,9 @@ def has_summary(closed: Closed) -> bool:
 def spans_since(
     closed: Closed, before: Closed, author: Author, deploys: Deploys | None = None
 ) -> list[ReadableSpan]:
-    """Return the spans to add to a trace after the heartbeat's result has changed from `before`, as by a late arrival.
+    """Return the spans to add to a trace after the heartbeat's result has changed from `before`.
 
+    A late arrival is such a change.
     The first span sums up the new result, because the root was exported with the old one. The others are the
     routes whose verdict or flags changed, with new span ids, and later lookups and leaks.
     """
@@ -157,7 +158,7 @@ class _TraceBuilder:
         return summary if self.has_summary else "root"
 
     def top(self) -> ReadableSpan:
-        """Return the root span, or the summary of a result that became known after the root span was exported."""
+        """Return the root span, or the summary of a result that became known after its export."""
         closed, heartbeat = self.closed, self.closed.heartbeat
         worst = min(closed.settled, key=lambda settled: WORST_FIRST.index(settled.verdict), default=None)
         failed = _worst_failure(closed)

@@ -48,7 +48,10 @@ def note_collector(journal: Follower, accepts: bool) -> None:
 
 
 def collected_round_url(journal: JournalRecords, name: str) -> str:
-    """Return the URL that shows the round of probes `name`, as for `Follower.round`, or an empty string if no collector has it."""
+    """Return the URL that shows the round of probes `name`, as for `Follower.round`.
+
+    It is empty if no collector has it.
+    """
     if isinstance(journal, JournalGroup):
         return next((url for one in journal.journals if (url := collected_round_url(one, name))), "")
     done = [row.probed for row in journal.round(name) if row.position <= journal.cursor(PROBES_CURSOR)]
@@ -57,7 +60,10 @@ def collected_round_url(journal: JournalRecords, name: str) -> str:
 
 
 def collected_attempt_url(journal: JournalRecords, name: str) -> str:
-    """Return the URL that shows the attempt with this id or trace id, or an empty string if no collector has it."""
+    """Return the URL that shows the attempt with this id or trace id.
+
+    It is empty if no collector has it.
+    """
     if isinstance(journal, JournalGroup):
         return next((url for one in journal.journals if (url := collected_attempt_url(one, name))), "")
     row = journal.attempt(name)
@@ -67,7 +73,7 @@ def collected_attempt_url(journal: JournalRecords, name: str) -> str:
 
 
 def collected_url(journal: JournalRecords, closed: Closed) -> str:
-    """Return the URL that shows the trace of a heartbeat, or an empty string if no collector has the trace."""
+    """Return the URL that shows the trace of a heartbeat, or an empty string if no collector has it."""
     if isinstance(journal, JournalGroup):
         # Each agent exports its own spans, so one of them is enough to open the trace.
         found = ((one, one.find(closed.heartbeat.id)) for one in journal.journals)

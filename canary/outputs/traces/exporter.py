@@ -123,7 +123,7 @@ class _Batch:
         self.refused.update(rows[:refused])
 
     def reached(self, before: int) -> int:
-        """Return the position up to which all spans are settled, or `before` if the first heartbeat is not."""
+        """Return the position up to which all spans are settled, or `before` if no heartbeat is."""
         return max((row.position for row in self.rows if row.end <= self.settled), default=before)
 
 
@@ -158,7 +158,10 @@ class _RefusedSpans:
 
 @dataclass(slots=True)
 class Exporter:
-    """Sends each heartbeat and each round of probes in the journal to a collector as one trace, failed heartbeats first."""
+    """Sends each heartbeat and each round of probes in the journal to a collector as one trace.
+
+    Failed heartbeats go first.
+    """
 
     journal: Follower
     collector: "Collector"

@@ -147,7 +147,8 @@ async def _run_once(
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
-        start_new_session=True,  # Ctrl-C must reach only the agent, which then gives the exporter time to finish
+        # Ctrl-C must reach only the agent, which then gives the exporter time to finish.
+        start_new_session=True,
     )
     assert process.stderr is not None
     try:

@@ -44,7 +44,7 @@ def _with_report(closed: Closed, journal: Follower) -> Closed:
 def row_spans(
     row: TracedRow, journal: Follower, author: Author, successes: float, deploys: Deploys
 ) -> list[ReadableSpan]:
-    """Return nothing for a success outside the share `successes`, and only the changes for a heartbeat's later result."""
+    """Return nothing for a success outside the share `successes`, and only the changes for a later result."""
     if isinstance(row, AttemptRow):
         return attempt_spans(row.attempt, author)  # the fleet has sampled these
     if isinstance(row, ProbeRow):

@@ -38,7 +38,10 @@ def is_exported(closed: Closed, successes: float) -> bool:
 
 
 def is_round_exported(probes: Sequence[Probed], successes: float) -> bool:
-    """Return True if a round with these results must be sent: always if a probe or a step failed, else as `is_sampled` chooses."""
+    """Return True if a round with these results must be sent.
+
+    That holds always if a probe or a step failed, else as `is_sampled` chooses.
+    """
     return any(
         one.has_failed
         or any(step.error and not step.remedy for step in one.steps)

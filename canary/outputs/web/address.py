@@ -8,7 +8,10 @@ from canary.outputs.web.web_config import own_certificate
 
 
 def page_url(metrics: Metrics, listen: str) -> str:
-    """Return the URL that alerts link to for an agent that listens on `listen`, or an empty text if there is none."""
+    """Return the URL that alerts link to for an agent that listens on `listen`.
+
+    It is empty if there is none.
+    """
     if metrics.external_url:
         return f"{metrics.external_url}/"
     if not listen:
@@ -17,7 +20,7 @@ def page_url(metrics: Metrics, listen: str) -> str:
 
 
 def default_page_url(listen: str, has_tls: bool) -> str:
-    """Return the URL of the live page at the address `listen`, or an empty text if other machines cannot open it.
+    """Return the URL of the live page at the address `listen`, empty if other machines cannot open it.
 
     An agent that listens on all addresses is named by its host name.
     """

@@ -18,7 +18,7 @@ def causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def cause_text(error: BaseException) -> str:
-    """Return the text of the original error behind a failed request, such as that of the name lookup or of TLS.
+    """Return the text of the original error behind a failed request, such as of the name lookup or of TLS.
 
     The text may contain a host name, but no URL, because the URL may be a secret.
     """

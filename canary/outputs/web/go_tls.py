@@ -1,4 +1,7 @@
-"""Translates the names that Go gives to cipher suites and curves, and that web configurations use, to those of OpenSSL."""
+"""Translates the names that Go gives to cipher suites and curves to those of OpenSSL.
+
+Web configurations use Go's names.
+"""
 
 CURVES = {"CurveP256": "prime256v1", "X25519": "X25519", "CurveP384": "secp384r1", "CurveP521": "secp521r1"}
 """In the order in which clients are likely to support them."""

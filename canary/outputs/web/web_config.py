@@ -151,7 +151,7 @@ class WebAccess:
         return self._config
 
     async def admits(self, authorization: str) -> bool:
-        """Return True if the password in this `Authorization` header is right, or if no password is required."""
+        """Return True if the password in this `Authorization` header is right, or if none is required."""
         users = self.config().users
         if not users:
             return True
@@ -209,7 +209,7 @@ def served_certificate(path: Path) -> str | None:
 
 
 def trusting(certificate: str, is_only: bool) -> ssl.SSLContext:
-    """Return the TLS settings of a client that trusts this certificate, alone or beside the system's authorities.
+    """Return the TLS settings that trust this certificate, alone or beside the system's authorities.
 
     With `is_only`, the host name is not checked. Raises ConfigError if the certificate is not valid.
     """
@@ -235,7 +235,10 @@ def own_certificate(web_config: str) -> str | None:
 
 
 def tls_for_peers(urls: Iterable[str], web_config: str) -> ssl.SSLContext | None:
-    """Return TLS settings that trust the system's authorities and the agent's own certificate, or None if no URL needs any."""
+    """Return TLS settings that trust the system's authorities and the agent's own certificate.
+
+    Return None if no URL needs any.
+    """
     if not any(url.lower().startswith("https:") for url in urls):
         return None
     certificate = own_certificate(web_config)

@@ -29,7 +29,7 @@ preset = "phoenix"
 connect = { path = "/realtime/v1/websocket", query = { vsn = "1.0.0", apikey = "{secret}" } }
 subscribe.frame = { topic = "realtime:{room}", payload.config.broadcast = { self = true, ack = true } }
 send.frame = { event = "broadcast", payload = { type = "broadcast", event = "message", payload.text = "{text}" } }
-"""
+"""  # noqa: E501 - a line of another language
 PRESENCE = PUSHER.replace('"private-{room}"', '"presence-{room}", channel_data = { user_id = "{user}" }')
 OVER_HTTP = PUSHER.partition("send.")[0] + (
     'send = { post = "/apps/7/events", json = { name = "message", channel = "private-{room}", '

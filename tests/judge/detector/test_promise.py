@@ -98,9 +98,15 @@ def test_a_shard_with_one_route_has_the_same_delay_for_every_extent() -> None:
 @pytest.mark.slow
 def test_a_fleet_of_a_thousand_routes_needs_one_more_heartbeat_to_page_for_silence() -> None:
     small, large = (
-        page(promises(make_plan(config(shard("east", nodes), east=("east",), period_s=10.0), Random(1)), Random(0))[0], 1.0, LossExtent.ROUTE)
+        page(
+            promises(
+                make_plan(config(shard("east", nodes), east=("east",), period_s=10.0), Random(1)), Random(0)
+            )[0],
+            1.0,
+            LossExtent.ROUTE,
+        )
         for nodes in (3, 32)
-    )  # fmt: skip
+    )
     assert large.mean_s == pytest.approx(small.mean_s + 10)
 
 

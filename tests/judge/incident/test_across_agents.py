@@ -52,8 +52,19 @@ def incident(
 ) -> Incident:
     nothing = Rate(0, 0)
     found = Incident(
-        IncidentId(name), kind, shards, scope, (), onset_wall, onset_wall + 6, resolved_wall, nothing, nothing, (), ()
-    )  # fmt: skip
+        IncidentId(name),
+        kind,
+        shards,
+        scope,
+        (),
+        onset_wall,
+        onset_wall + 6,
+        resolved_wall,
+        nothing,
+        nothing,
+        (),
+        (),
+    )
     return replace(found, **changes)
 
 
@@ -92,7 +103,9 @@ def test_incidents_that_differ_stay_apart(other):
             id="an outage that only the sending agent sees as such",
         ),
         pytest.param(
-            incident(shards=("us",)), incident(shards=("eu",)), id="one build on two shards, each watched by one agent"
+            incident(shards=("us",)),
+            incident(shards=("eu",)),
+            id="one build on two shards, each watched by one agent",
         ),
         pytest.param(
             incident(shards=("eu",), scope=place(("sender.region", "eu"))),
@@ -116,7 +129,7 @@ def test_incidents_that_differ_stay_apart(other):
         ),
         pytest.param(incident(scope=Scope((), Rate(1, 9))), incident(), id="no scope yet"),
     ],
-)  # fmt: skip
+)
 def test_two_views_of_one_fault_are_one_incident(one, other):
     assert are_one_incident(one, other)
     assert are_one_incident(other, one)
@@ -212,10 +225,12 @@ def test_two_causes_with_the_same_id_get_different_ones():
 def test_a_thousand_incidents_are_merged_within_the_time_that_a_user_waits():
     """Each incident is compared only with those that are open at the same time."""
     records = [
-        AgentIncident(agent, incident(f"i{number}", onset_wall=1000.0 * number, resolved_wall=1000.0 * number + 500))
+        AgentIncident(
+            agent, incident(f"i{number}", onset_wall=1000.0 * number, resolved_wall=1000.0 * number + 500)
+        )
         for agent in ("eu", "us", "asia")
         for number in range(1000)
-    ]  # fmt: skip
+    ]
     found = merge_incidents(records)
     assert [len(one.seen_by) for one in found] == [3] * 1000
 

@@ -42,8 +42,19 @@ def test_an_unmeasured_incident_continues_if_its_shard_is_still_planned():
 def an_incident(*routes: Route) -> Incident:
     nothing = Rate(0, 0)
     return Incident(
-        IncidentId("i"), Kind.DETACHED, ("us-east",), Scope((), nothing), (), 0.0, 0.0, None, nothing, nothing, routes, ()
-    )  # fmt: skip
+        IncidentId("i"),
+        Kind.DETACHED,
+        ("us-east",),
+        Scope((), nothing),
+        (),
+        0.0,
+        0.0,
+        None,
+        nothing,
+        nothing,
+        routes,
+        (),
+    )
 
 
 def plan_with_an_outsider() -> Plan:

@@ -490,12 +490,24 @@ def test_a_place_has_the_servers_at_the_end_that_the_rule_names() -> None:
         ((Kind.LATE, "receiver.node=us-1"), (Kind.LATE, "receiver.node=us-2"), True),
         ((Kind.LATE, "receiver.node=us-1"), (Kind.LATE, "sender.node=us-2"), False),
         ((Kind.LATE, "receiver.node=us-1"), (Kind.LATE, "receiver.node=us-2", TOGETHER_S + 1), False),
-        ((Kind.DETACHED, "receiver.node=us-1", 0, "closed with 1"), (Kind.DETACHED, "receiver.node=us-2", 0, "closed with 2"), True),
-        ((Kind.DETACHED, "receiver.node=us-1", 0, "refused"), (Kind.DETACHED, "receiver.node=us-2", 0, "no answer"), False),
+        (
+            (Kind.DETACHED, "receiver.node=us-1", 0, "closed with 1"),
+            (Kind.DETACHED, "receiver.node=us-2", 0, "closed with 2"),
+            True,
+        ),
+        (
+            (Kind.DETACHED, "receiver.node=us-1", 0, "refused"),
+            (Kind.DETACHED, "receiver.node=us-2", 0, "no answer"),
+            False,
+        ),
         ((Kind.LATE, "receiver.build=B", 0, "", 1), (Kind.LATE, "receiver.node=us-2", 0, "", 1), False),
-        ((Kind.LATE, "receiver.build=B & shard=us", 0, "", 1), (Kind.REJECTED, "sender.build=B & shard=sg", 0, "", 1), True),
+        (
+            (Kind.LATE, "receiver.build=B & shard=us", 0, "", 1),
+            (Kind.REJECTED, "sender.build=B & shard=sg", 0, "", 1),
+            True,
+        ),
     ],
-)  # fmt: skip
+)
 def test_faults_have_one_cause_if_they_share_servers_or_a_build_or_look_alike(one, other, same) -> None:
     assert have_one_cause(fault(*one), fault(*other)) is same
     assert have_one_cause(fault(*other), fault(*one)) is same

@@ -68,10 +68,16 @@ def test_a_complete_rollout_is_still_attributed_to_the_build_by_its_earlier_stag
     ("loss", "heartbeats", "words"),
     [
         pytest.param(
-            lambda labels: labels.receiver.node == "n12", 3, {"receiver.node=n12"}, id="a receiving node is dead"
+            lambda labels: labels.receiver.node == "n12",
+            3,
+            {"receiver.node=n12"},
+            id="a receiving node is dead",
         ),
         pytest.param(
-            lambda labels: 0.2 * (labels.sender.node != labels.receiver.node), 20, {"same_node=no"}, id="a fifth between nodes"
+            lambda labels: 0.2 * (labels.sender.node != labels.receiver.node),
+            20,
+            {"same_node=no"},
+            id="a fifth between nodes",
         ),
         pytest.param(
             lambda labels: 0.2 * (labels.sender.region == "eu" and labels.receiver.region == "us"),
@@ -79,16 +85,20 @@ def test_a_complete_rollout_is_still_attributed_to_the_build_by_its_earlier_stag
             {"sender.region=eu", "receiver.region=us"},
             id="a fifth from eu to us",
         ),
-        pytest.param(lambda labels: 0.2 * (labels.shard == "shard-2"), 20, {"shard=shard-2"}, id="a fifth of a shard"),
+        pytest.param(
+            lambda labels: 0.2 * (labels.shard == "shard-2"), 20, {"shard=shard-2"}, id="a fifth of a shard"
+        ),
         pytest.param(
             lambda labels: 0.66 * (labels.sender.node == "n00" and labels.receiver.node == "n01"),
             20,
             {"sender.node=n00", "receiver.node=n01"},
             id="two thirds of one pair",
         ),
-        pytest.param(lambda labels: 0.05 * (labels.sender.build == "B"), 60, {"sender.build=B"}, id="one in 20 from B"),
+        pytest.param(
+            lambda labels: 0.05 * (labels.sender.build == "B"), 60, {"sender.build=B"}, id="one in 20 from B"
+        ),
     ],
-)  # fmt: skip
+)
 def test_a_fault_is_described_by_the_fewest_conditions(loss: Loss, heartbeats: int, words: set[str]) -> None:
     for seed in range(5):
         counted = cells(passages(one_region_per_node(), rollout(1)), loss, heartbeats, Random(seed))
@@ -145,24 +155,46 @@ def test_without_trials_there_is_no_rule() -> None:
 @pytest.mark.parametrize(
     ("loss", "heartbeats", "words"),
     [
-        pytest.param(lambda labels: labels.shape.size == "large", 2, {"size=large"}, id="only large messages"),
-        pytest.param(lambda labels: labels.shape.text == "unicode", 2, {"text=unicode"}, id="only letters beyond ASCII"),
-        pytest.param(lambda labels: labels.shape.channel == "messaging:us-0", 3, {"channel=messaging:us-0"}, id="one channel"),
+        pytest.param(
+            lambda labels: labels.shape.size == "large", 2, {"size=large"}, id="only large messages"
+        ),
+        pytest.param(
+            lambda labels: labels.shape.text == "unicode", 2, {"text=unicode"}, id="only letters beyond ASCII"
+        ),
+        pytest.param(
+            lambda labels: labels.shape.channel == "messaging:us-0",
+            3,
+            {"channel=messaging:us-0"},
+            id="one channel",
+        ),
         pytest.param(lambda labels: labels.session == "old", 2, {"session=old"}, id="only old sessions"),
-        pytest.param(lambda labels: labels.receiver.canary == "us-1-sg", 1, {"receiver=us-1-sg"}, id="one user"),
+        pytest.param(
+            lambda labels: labels.receiver.canary == "us-1-sg", 1, {"receiver=us-1-sg"}, id="one user"
+        ),
         pytest.param(
             lambda labels: labels.receiver.node == "us-1" and labels.shape.size == "large",
-            2, {"receiver.node=us-1", "size=large"}, id="large messages to one node",
+            2,
+            {"receiver.node=us-1", "size=large"},
+            id="large messages to one node",
         ),
         pytest.param(
             lambda labels: labels.receiver.build == "B" and labels.session == "old",
-            6, {"receiver.build=B", "session=old"}, id="old sessions on the new build",
+            6,
+            {"receiver.build=B", "session=old"},
+            id="old sessions on the new build",
         ),
         pytest.param(local_fanout, 1, {"sender.build=B", "same_node=no"}, id="the ninth of December"),
-        pytest.param(lambda labels: labels.receiver.node == "us-1", 1, {"receiver.node=us-1"}, id="a dead node"),
-        pytest.param(lambda labels: labels.sender.node == "us-1", 1, {"sender.node=us-1"}, id="a node that sends nothing on"),
+        pytest.param(
+            lambda labels: labels.receiver.node == "us-1", 1, {"receiver.node=us-1"}, id="a dead node"
+        ),
+        pytest.param(
+            lambda labels: labels.sender.node == "us-1",
+            1,
+            {"sender.node=us-1"},
+            id="a node that sends nothing on",
+        ),
     ],
-)  # fmt: skip
+)
 def test_a_fault_of_some_messages_is_located_by_their_properties(
     loss: Loss, heartbeats: int, words: set[str]
 ) -> None:

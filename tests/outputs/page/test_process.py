@@ -91,7 +91,8 @@ WORKER = f"""#!/bin/sh
 exec '{sys.executable}' -S -u -c '
 import json, sys
 for line in sys.stdin:
-    print(json.dumps(dict(number=json.loads(line)["number"], status=200, content_type="", policy="", size=200_000)))
+    number = json.loads(line)["number"]
+    print(json.dumps(dict(number=number, status=200, content_type="", policy="", size=200_000)))
     print("x" * 199_999)
 '
 """

@@ -145,8 +145,10 @@ def test_only_the_incident_of_the_report_is_explained():
 def test_blindness_counts_only_within_the_shown_time_and_lasts_if_it_does_not_end():
     why = "no network"
     timeline = timeline_of(
-        Blind(-10.0, -20.0, why, over=False), Blind(30.0, -20.0, why, over=True), Blind(350.0, 340.0, why, over=False)
-    )  # fmt: skip
+        Blind(-10.0, -20.0, why, over=False),
+        Blind(30.0, -20.0, why, over=True),
+        Blind(350.0, 340.0, why, over=False),
+    )
     assert drawn(timeline.agent) == {"blind": [(0.0, 30.0, why), (340.0, 400.0, why)]}
     assert timeline.blind_s == 90.0
     ended_later = timeline_of(Blind(350.0, 340.0, why, over=False), Blind(450.0, 340.0, why, over=True))

@@ -58,7 +58,7 @@ class SocketIo(Stack):
         history.get = "/api/rooms/{room}/messages?limit={limit}"
         history.headers = { Authorization = "Bearer {token}" }
         history.list = "messages"
-    """
+    """  # noqa: E501 - a line of another language
     page = """
         driver = "browser"
         secret_env = "CHAT_SECRET"
@@ -125,7 +125,7 @@ class GraphqlWs(Stack):
         subscribe.frame.variables = { room = "{room}" }
         send.frame.query = "mutation($room: ID!, $text: String!) { post(room: $room, text: $text) { id text } }"
         send.frame.variables = { room = "{room}", text = "{text}" }
-    """
+    """  # noqa: E501 - a line of another language
 
     def command(self, name: str) -> list[str]:
         return self._node_command(name, APPS / "graphql_ws" / "app.js", "graphql-ws")
@@ -180,7 +180,8 @@ class RabbitMq(Stack):
             "RABBITMQ_ENABLED_PLUGINS_FILE": str(self.place / "plugins"),
             "RABBITMQ_MNESIA_BASE": str(self.place / "data"),
             "RABBITMQ_LOG_BASE": str(self.place),
-            "RUNNING_UNDER_SYSTEMD": "true",  # the script then replaces itself by the server, so that a kill reaches it
+            # The script then replaces itself by the server, so that a kill reaches it.
+            "RUNNING_UNDER_SYSTEMD": "true",
         }
 
 

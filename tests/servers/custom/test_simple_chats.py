@@ -29,7 +29,8 @@ CHATS = {
     "existing-rooms": f"{ANSWERS}rooms = [7, 8]",
     "one-account": f'{ANSWERS}user = "monitor"',
     "rendered": f"{ANSWERS}verbatim = false",
-    "minimal": f'{NO_ANSWERS}send.echo = false\ntext_max = 300\nrooms = [7]\nuser = "monitor"\nverbatim = false',
+    "minimal": f"{NO_ANSWERS}send.echo = false\ntext_max = 300\nrooms = [7]\n"
+    'user = "monitor"\nverbatim = false',
 }
 """The namespace of each chat in `apps/simple_chats.js` -> what its description adds to the common lines."""
 

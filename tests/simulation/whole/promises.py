@@ -306,7 +306,7 @@ def sums_true(run: Run) -> Iterator[str]:
                 delivered[slot_of(summed.begin_wall, MINUTE)] += summed.verdicts.get("delivered", 0)
                 availability[slot_of(summed.begin_wall, MINUTE)] += summed.deliveries
         if delivered.total() > sum(map(len, latencies.values())):
-            yield f"{host.machine.name}: the sums have {delivered.total()} deliveries, more than the chat made"
+            yield f"{host.machine.name}: the sums have {delivered.total()} deliveries; the chat made fewer"
         deadline_s = host.lives[0].plan.config.heartbeat.deadline_s
         for minute in _undisturbed_minutes(run):
             if (at := minute - run.site.stage.world.wall_at(0.0)) < max(host.journal_lost_at, default=0.0):

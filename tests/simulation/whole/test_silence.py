@@ -16,23 +16,57 @@ pytestmark = pytest.mark.slow
 
 WORK = ("plan_work", 1, 0, 9999, 10)
 STORIES: dict[str, tuple[int, list[Step]]] = {
-    "planned work ends well": (1, [
-        ("plan_work", 1, 20, 9999, 10), ("stop", 1, 15), ("fail", 1, "fan-out", 30), ("repair", 1, 1), ("end_work", 0, 5),
-        ("revive", 1, 30), ("fail", 2, "fan-out", 30),
-    ]),
-    "a failure outlasts the work, and a journal": (1, [
-        WORK, ("fail", 1, "fan-out", 0), ("kill", 1, 1), ("lose_journal", 1, 0), ("revive", 1, 40), ("stop", 1, 10),
-        ("end_work", 0, 25),
-    ]),
-    "one of two nodes is repaired while an agent is down": (1, [
-        WORK, ("fail", 1, "down", 0), ("fail", 2, "fan-out", 35), ("kill", 1, 0), ("repair", 1, 3), ("end_work", 0, 10),
-        ("revive", 1, 40),
-    ]),
-    "another node fails after an acknowledgement": (2, [
-        ("fail", 1, "send", 30), ("acknowledge", 1, None, 10), ("kill", 1, 10), ("repair", 1, 0), ("fail", 2, "send", 50),
-    ]),
-    "a dead agent is acknowledged": (2, [("kill", 1, 200), ("acknowledge", 0, None, 10), ("fail", 1, "fan-out", 30)]),
-}  # fmt: skip
+    "planned work ends well": (
+        1,
+        [
+            ("plan_work", 1, 20, 9999, 10),
+            ("stop", 1, 15),
+            ("fail", 1, "fan-out", 30),
+            ("repair", 1, 1),
+            ("end_work", 0, 5),
+            ("revive", 1, 30),
+            ("fail", 2, "fan-out", 30),
+        ],
+    ),
+    "a failure outlasts the work, and a journal": (
+        1,
+        [
+            WORK,
+            ("fail", 1, "fan-out", 0),
+            ("kill", 1, 1),
+            ("lose_journal", 1, 0),
+            ("revive", 1, 40),
+            ("stop", 1, 10),
+            ("end_work", 0, 25),
+        ],
+    ),
+    "one of two nodes is repaired while an agent is down": (
+        1,
+        [
+            WORK,
+            ("fail", 1, "down", 0),
+            ("fail", 2, "fan-out", 35),
+            ("kill", 1, 0),
+            ("repair", 1, 3),
+            ("end_work", 0, 10),
+            ("revive", 1, 40),
+        ],
+    ),
+    "another node fails after an acknowledgement": (
+        2,
+        [
+            ("fail", 1, "send", 30),
+            ("acknowledge", 1, None, 10),
+            ("kill", 1, 10),
+            ("repair", 1, 0),
+            ("fail", 2, "send", 50),
+        ],
+    ),
+    "a dead agent is acknowledged": (
+        2,
+        [("kill", 1, 200), ("acknowledge", 0, None, 10), ("fail", 1, "fan-out", 30)],
+    ),
+}
 """The number of pages, and the steps. For a seed that fails, add its `draw_steps` here."""
 
 

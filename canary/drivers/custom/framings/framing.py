@@ -60,7 +60,7 @@ class OutgoingFrame(NamedTuple):
 
 
 class Framing:
-    """Plain JSON, or plain text: a websocket message is one message of the application, or several JSON objects.
+    """Plain JSON, or plain text: a websocket message is one application message, or several JSON objects.
 
     The class attributes are the whole preset of the same name: its defaults, and its part of `canary init`.
     """

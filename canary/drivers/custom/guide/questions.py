@@ -206,7 +206,10 @@ class _Dialogue:
         return "connect.headers" if name in BEARER else "connect.query"
 
     def _take_from_login(self) -> None:
-        """Ask where the placeholders come from that the operator has invented, such as `{id}`, or `{to_id}` for that of the receiver."""
+        """Ask where the placeholders come from that the operator has invented.
+
+        Examples are `{id}`, or `{to_id}` for that of the receiver.
+        """
         if not self.login:
             return
         known = {*BUILT_IN, *self.framing.needs, *self.framing.provides, "canary", "short", "csrf"}
@@ -255,7 +258,10 @@ class _Dialogue:
             self.add("send.echo", False, "If the sender does not receive its own message.", is_used=False)
 
     def _step(self, step: str, or_else: str, is_usual: bool = True) -> dict[str, Any]:
-        """Ask for the first name in the preset's usual frame, and for the others unless the answer is the whole step."""
+        """Ask for the first name in the preset's usual frame.
+
+        Ask for the others too, unless the answer is the whole step.
+        """
         if self.framing.is_event_stream:
             return self._request(step)
         usual = self.framing.usual_frames[step]

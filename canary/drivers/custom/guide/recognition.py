@@ -67,7 +67,10 @@ async def _greets(framing: Framing, url: str, path: str, network: Network) -> bo
 
 
 async def _has_chosen(framing: Framing, websocket: DatedConnection, url: str, network: Network) -> bool:
-    """Return True if the server has accepted this websocket for its subprotocol or its path, and does not accept just any."""
+    """Return True if the server has accepted this websocket for its subprotocol or its path.
+
+    A server that accepts just any does not count.
+    """
     if framing.subprotocol:
         headers = websocket.response.headers if websocket.response else {}
         return headers.get("Sec-WebSocket-Protocol") == framing.subprotocol

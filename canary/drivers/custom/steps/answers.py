@@ -1,4 +1,4 @@
-"""Reads the answer to a step: the values that `take` names, and the usual forms in which a chat reports an error."""
+"""Reads the answer to a step: the values that `take` names, and the usual forms of a chat's errors."""
 
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -98,7 +98,10 @@ def _fields(page: str) -> Iterator[tuple[str, str]]:
 
 
 def is_form_again(step: DescribedStep, response: httpx.Response, document: Any) -> bool:
-    """Return whether a form with the user or the secret was answered with the same form, or with a redirect to its error."""
+    """Return whether a form with the user or the secret was answered with the same form.
+
+    A redirect to its error counts too.
+    """
     if step.encoding != "form":
         return False
     if response.has_redirect_location:
@@ -122,8 +125,9 @@ def is_readable(document: Any) -> bool:
 
 
 def meaning_of(answer: Any, values: Values) -> Meaning:
-    """Return REFUSAL if an answer contains an error, FAILURE if that is one of the server (a code from 500 on), and else ANSWER.
+    """Return REFUSAL if an answer contains an error, and else ANSWER.
 
+    An error of the server (a code from 500 on) is FAILURE.
     Of several arguments the first one counts, as in the callbacks of Node.js. `values` are the placeholders
     of the step.
     """

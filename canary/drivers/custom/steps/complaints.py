@@ -59,7 +59,7 @@ def is_complaint(message: str) -> bool:
 
 
 def is_refusal(message: str) -> bool:
-    """Return whether a message reads like an error that the client has caused, and that waiting does not mend."""
+    """Return whether a message reads like an error that the client caused, and waiting does not mend."""
     words = words_of(message)
     may_pass = SERVER_FAILURE.search(words) or TOO_MANY.search(words) or names_rate_limit(words)
     return is_complaint(message) and not may_pass

@@ -38,7 +38,7 @@ class CreatedRooms:
         return {"room": await self.ids.find(canary, room), **self._taken.get(room, {})}
 
     def forget(self) -> None:
-        """Create the rooms again for the next session, because a chat that has restarted may have lost them."""
+        """Create the rooms again for the next session, because a restarted chat may have lost them."""
         if trio.current_time() >= self._forgotten_at + KEPT_MIN_S:
             self._forgotten_at = trio.current_time()
             self._taken.clear()

@@ -138,7 +138,7 @@ class StepSender:
         """By the names of the sender and of the HTTP step."""
 
     def taken_once(self, canary: Canary, room: Room) -> Values:
-        """Return what the steps with `once` took for the messages that a canary sends to itself or to a room."""
+        """Return what the steps with `once` took for messages that a canary sends to itself or to a room."""
         user = self._accounts.user(canary) if self._description.of_recipient else ""
         conversation = self._conversations.get((canary.name, room, user))
         return conversation.taken if conversation else {}
@@ -340,7 +340,7 @@ def excused_by_expiry(failure: DriverError) -> DriverError:
 def prepared(
     session: CustomSession, submission: Submission
 ) -> tuple[Connection, OutgoingFrame, dict[str, Any]]:
-    """Return the connection that sends to the room, the frame of the step if it has one, and all placeholders."""
+    """Return the connection that sends to the room, the step's frame if it has one, and all placeholders."""
     step, room, number = submission.step, submission.room, session.next_number()
     connection = session.connection_to(room)
     assert connection is not None

@@ -17,7 +17,9 @@ OTHER_TRANSPORT = b"Transport unknown"
 
 SIGNS = {
     OTHER_TRANSPORT: "Socket.IO allows only one of polling and websockets here; check `connect.transports`",
-    rb"Unsupported protocol version|unsupported version of the Socket\.IO": 'the server has another version of Socket.IO; for version 2, write `connect.query.EIO = "3"`',
+    rb"Unsupported protocol version|unsupported version of the Socket\.IO": (
+        'the server has another version of Socket.IO; for version 2, write `connect.query.EIO = "3"`'
+    ),
     rb"\AWelcome to SockJS": "the server speaks SockJS; add `/websocket` to `connect.path`",
     rb"\A\s*(?:data|event|retry):": EVENT_STREAM,
 }
@@ -41,5 +43,8 @@ async def is_event_stream(network: Network, request: httpx.Request) -> bool:
 
 
 def unsupported_transport(body: bytes) -> str:
-    """Return the cause and remedy if this is the answer of a server with another transport, and else an empty text."""
+    """Return the cause and remedy if this is the answer of a server with another transport.
+
+    Otherwise it is empty.
+    """
     return next((cause for sign, cause in SIGNS.items() if re.search(sign, body[:1000])), "")

@@ -1,1 +1,4 @@
-"""Shards whose nodes are homeservers that federate: `keys` reads their configuration, and `pairs` names their rooms."""
+"""Shards whose nodes are homeservers that federate.
+
+`keys` reads their configuration, and `pairs` names their rooms.
+"""

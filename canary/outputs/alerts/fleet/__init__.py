@@ -1,4 +1,4 @@
-"""Lets the agents of `[agent] peers` act as one: one message for each change of a failure, and common maintenance.
+"""Lets the agents of `[agent] peers` act as one: one message for each change, and common maintenance.
 
 Agents only read each other's `/api/status`. None is a leader, and an agent that gets no answer sends by
 itself.

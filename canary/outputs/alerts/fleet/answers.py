@@ -1,4 +1,4 @@
-"""Asks the peers for their status, and keeps the latest answer of each with its times on this agent's clock."""
+"""Asks the peers for their status, and keeps their latest answers with its times on this agent's clock."""
 
 import re
 import ssl

@@ -1,5 +1,6 @@
-"""The log of notifications: what one address has last accepted about each failure, from which agent, and under which key.
+"""The log of notifications.
 
+It has what one address has last accepted about each failure, from which agent, and under which key.
 Each agent lists its log in its status, and takes newer records from the logs of its peers. Only an accepted
 message is listed. So a peer that dies, cannot reach the address, has other destinations or runs an earlier
 version takes no message away.
@@ -241,7 +242,7 @@ class NotificationLog:
         return max(in_thread, key=lambda one: (one.number, one.is_over))
 
     def rivals(self, notice: Notification, same_cause: SameCause) -> list[str]:
-        """Return the ids of the peers that are about to send a message about the same failure, or may choose the same key."""
+        """Return the ids of peers that are about to report the same failure, or may choose the same key."""
         messages = list(self._about_same(notice, same_cause))
         if last := self.last.get(notice.subject):
             messages += [

@@ -1,4 +1,4 @@
-"""Sends alerts to Alertmanager: `POST /api/v2/alerts`, again and again while they are open, as Prometheus does."""
+"""Sends alerts to Alertmanager: `POST /api/v2/alerts`, repeatedly while they are open, as Prometheus does."""
 
 import base64
 import re
@@ -51,7 +51,9 @@ class Alertmanager(Receiver):
     about = "Canary sends alerts to Prometheus Alertmanager, through its API v2."
     keys: ClassVar = {
         **url_keys("The address of the server, without `/api/v2/alerts`."),
-        "urls": "In place of `url`: the addresses of all members of a cluster. Each member receives every alert.",
+        "urls": (
+            "In place of `url`: the addresses of all members of a cluster. Each member receives every alert."
+        ),
         **secret_keys("token", "a bearer token, or the password of `user`. Optional"),
         "user": "The user name for basic authentication. Optional.",
         "labels.NAME": "A label of your own that all alerts get. It cannot replace one that canary sets.",
@@ -148,7 +150,7 @@ def alertmanager_request(
 
 
 def open_alerts_request(destination: Destination, url: Secret) -> HttpRequest:
-    """Return the HTTP request that asks the Alertmanager server at `url` for its open alerts about incidents."""
+    """Return the request that asks the Alertmanager at `url` for its open alerts about incidents."""
     only = "filter=alertname%3D%22CanaryIncident%22"
     return HttpRequest(
         _alerts_url(url, only),

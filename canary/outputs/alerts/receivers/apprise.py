@@ -1,5 +1,6 @@
-"""Sends text through Apprise (https://github.com/caronc/apprise) to Teams, Google Chat, Discord, Telegram, ntfy and others.
+"""Sends text through Apprise (https://github.com/caronc/apprise).
 
+It reaches Teams, Google Chat, Discord, Telegram, ntfy and others.
 Each URL, and each recipient in a URL, is an address with a queue of its own. So one that refuses neither
 delays nor repeats what the others get. Apprise is an optional extra, so it is imported on use.
 """

@@ -1,4 +1,4 @@
-"""Turns the URLs of Apprise into its service objects: one for each recipient, with the settings that alerts need.
+"""Turns the URLs of Apprise into its service objects: one for each recipient, with the settings for alerts.
 
 Apprise's log and its errors may contain the URL, which is a secret, so neither is passed on.
 """
@@ -146,7 +146,8 @@ def service_for(target: AppriseTarget, alert_id: str = "canary", is_mild: bool =
     if scheme in BY_DEDUP and "action=" not in url:
         url += "&action=map"
     if scheme in BY_ALIAS and "batch=" not in url:
-        url += "&batch=yes"  # else each responder is a request, and those after the first are dropped as duplicates
+        # Else each responder is a request, and those after the first are dropped as duplicates.
+        url += "&batch=yes"
     settings = DEFAULTS | _settings(url)
     if target.recipient:
         settings["targets"] = [target.recipient]
@@ -183,7 +184,7 @@ def _show_whole_card(service: Any) -> None:
 
 
 def skip_delivered(delivered: set[Any]) -> None:
-    """Let the services in this context note each accepted request in `delivered`, and skip those that it has."""
+    """Let the services in this context note each accepted request in `delivered`, and skip those in it."""
     # Apprise keeps this record only for the retries of one call, and has no public way to keep it longer.
     import_module("apprise.plugins.base")._delivery_tracker.set(delivered)
 

@@ -1,4 +1,4 @@
-"""Requests a URL at an interval while the agent judges its shards, so that another service notices a dead agent.
+"""Requests a URL at an interval while the agent judges its shards, so that a service notices its death.
 
 Such services alert when the requests stop, for example healthchecks.io:
 https://healthchecks.io/docs/http_api/. The URL is not requested while the agent is blind.
@@ -98,7 +98,7 @@ class AgentActivity:
         self._judged_at = max(self._judged_at, at)
 
     def is_judging(self, now: float, within_s: float) -> bool:
-        """Return True if the agent has recorded the result of a heartbeat or a session in the last `within_s` seconds.
+        """Return True if the agent has recorded a result of a heartbeat or session in the last `within_s`.
 
         False while the agent is blind, or if it has stalled in the last ten seconds. `now` is on trio's
         clock.
@@ -107,7 +107,7 @@ class AgentActivity:
 
 
 def heartbeat_request(destination: Destination, suffix: str = "") -> HttpRequest:
-    """Return a GET request for the URL of an external service, which raises an alarm when these requests stop.
+    """Return a GET request for an external service, which raises an alarm when these requests stop.
 
     `destination` contains the URL. `suffix` is appended to its path, such as `/fail` to report a failure.
     """

@@ -87,7 +87,9 @@ class Mail(Receiver):
         "tls": "How the connection is encrypted: after STARTTLS (`starttls`, the default), "
         "from the beginning (`tls`, the "
         "default for port 465), or not at all (`none`).",
-        "sender": "The address from which email is sent, with or without a name: `Canary <canary@example.com>`.",
+        "sender": (
+            "The address from which email is sent, with or without a name: `Canary <canary@example.com>`."
+        ),
         "to": "The list of addresses that get email, with or without names. Each gets a message of its own.",
         "user": "The user name for the mail server. Optional.",
         **secret_keys("password", "the password of `user`"),

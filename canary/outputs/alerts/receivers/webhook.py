@@ -50,8 +50,8 @@ class Webhook(Receiver):
             "secret",
             "the key with which messages are signed; during a change of keys the new and the old one",
         ),
-        "headers.NAME": "An HTTP header for every request. If the value is a secret, name the variable or file that "
-        'contains it: `Authorization_env = "TOKEN"` or `Authorization_file = "token"`.',
+        "headers.NAME": "An HTTP header for every request. If the value is a secret, name the variable or "
+        'file that contains it: `Authorization_env = "TOKEN"` or `Authorization_file = "token"`.',
         **REPEAT_KEY,
     }
 
@@ -114,7 +114,7 @@ class WebhookBriefing(Struct):
 
 
 class WebhookData(Struct):
-    """The details in a webhook message: a failure of the chat service, a fault of the agent itself, or a test."""
+    """The details in a webhook message: a failure of the chat, a fault of the agent itself, or a test."""
 
     fleet: str
     agent: Annotated[
@@ -193,7 +193,8 @@ class WebhookData(Struct):
     functions: Annotated[
         tuple[str, ...] | UnsetType,
         Meta(
-            description="All functions that the incident lists, `function` first. Present only with `function`."
+            description="All functions that the incident lists, `function` first. "
+            "Present only with `function`."
         ),
     ] = UNSET
     users: Annotated[
@@ -240,17 +241,30 @@ class WebhookMessage(Struct):
 
     type: Annotated[
         Literal[
-            "incident.opened", "incident.updated", "incident.resolved", "blind.opened", "blind.resolved", "clock.opened",
-            "clock.resolved", "test", "incident.reminder", "blind.reminder", "clock.reminder", "agent.opened",
-            "agent.reminder", "agent.resolved"
+            "incident.opened",
+            "incident.updated",
+            "incident.resolved",
+            "blind.opened",
+            "blind.resolved",
+            "clock.opened",
+            "clock.resolved",
+            "test",
+            "incident.reminder",
+            "blind.reminder",
+            "clock.reminder",
+            "agent.opened",
+            "agent.reminder",
+            "agent.resolved",
         ],
-        Meta(description=(
-"`blind` means that a problem of the agent itself keeps it from judging, `clock` that the clock "
-"of its machine is wrong by seconds, `agent` that another agent does not answer. "
-"`incident.opened` is sent again if the incident pages again. "
-"A `reminder` is sent only with `repeat`."
-)),
-    ]  # fmt: skip
+        Meta(
+            description=(
+                "`blind` means that a problem of the agent itself keeps it from judging, `clock` that the "
+                "clock of its machine is wrong by seconds, `agent` that another agent does not answer. "
+                "`incident.opened` is sent again if the incident pages again. "
+                "A `reminder` is sent only with `repeat`."
+            )
+        ),
+    ]
     timestamp: Annotated[
         str, Meta(description="When this state began or this reminder was due, RFC 3339 in UTC.")
     ]
