@@ -41,15 +41,15 @@ def check(
         shards: the shards to check; empty means all.
         heartbeats: how many each sender sends. Default: 2, or as many as the latency limits need.
         max_p50_s: the highest median latency to accept on each shard, in seconds. Above it, the health is
-        `SLOW`. max_p95_s: the same for 95 % of the deliveries.
+            `SLOW`.
+        max_p95_s: the same for 95 % of the deliveries.
         max_p99_s: the same for 99 %.
         journal: a new file in which to keep the results, for `canary trace --journal`.
         only: the functions to probe; empty means all that the shards list, and `["text"]` none.
 
     Raises:
         UserError: if the configuration is wrong, the chat rejects the credentials, forbids the reads or has
-        switched off a
-            function, or `journal` exists.
+            switched off a function, or `journal` exists.
         ValueError: if `heartbeats` or a limit is not above zero.
     """
     return trio.run(

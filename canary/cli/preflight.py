@@ -75,7 +75,7 @@ async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> N
 
     Raises:
         UserError: inside an exception group, if a shard rejects its canaries, or if they cannot connect to a
-        new address or to any.
+            new address or to any.
     """
 
     async def check(shard: str) -> None:

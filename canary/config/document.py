@@ -132,12 +132,13 @@ def parse(
         text: content of the file.
         environ: environment variables from which the file may take secrets.
         read_file: is called with the path of a secret file, as written in the text, and returns its content.
-        It may
-            raise OSError or ValueError.
+            It may raise OSError or ValueError.
         drivers: maps the names of the installed chat drivers to their capabilities. A lookup may raise
-        ImportError. alerts: if False, the section `[alerts]` is ignored, so that its secrets need not be
-        available. folder: the folder of the file, to which paths in it are relative. receivers: maps each
-        `kind` of alert destination to the receiver that reads its keys. None: those of canary.
+            ImportError.
+        alerts: if False, the section `[alerts]` is ignored, so that its secrets need not be available.
+        folder: the folder of the file, to which paths in it are relative.
+        receivers: maps each `kind` of alert destination to the receiver that reads its keys. None: those of
+            canary.
 
     Raises:
         ConfigError: with all problems that were found.

@@ -139,8 +139,7 @@ async def open_websocket(
         path: is appended to `url`. It may contain a secret, so no error message shows it.
         chat: the chat's name in error messages.
         refusal: a function that returns the error to raise if the server rejects the handshake. It gets the
-        HTTP status
-            and the body of the answer.
+            HTTP status and the body of the answer.
         subprotocols: the subprotocols to offer.
         headers: additional HTTP headers.
         text_only: discard binary messages. Set it if the chat's own clients cannot read them.

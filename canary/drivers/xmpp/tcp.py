@@ -80,11 +80,9 @@ async def open_tcp(network: Network, url: str, domain: str) -> AsyncIterator["Tc
     Args:
         network: opens the connection, and has the TLS settings.
         url: address of the server. It starts with `xmpp://` (STARTTLS, if the server offers it) or `xmpps://`
-        (TLS from
-            the start).
+            (TLS from the start).
         domain: domain of the accounts. The server's certificate must be valid for this name; it need not be
-        valid for
-            the host in `url` (RFC 6120, 13.7).
+            valid for the host in `url` (RFC 6120, 13.7).
 
     Raises AttachError if there is no connection, and OwnFault if this machine is the cause.
     """

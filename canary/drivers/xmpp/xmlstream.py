@@ -465,8 +465,7 @@ class XmlStream(LiveSession):
 
         Args:
             name: recognises the answer. For an `iq` request it is the `id` of the request; for a presence it
-            is the
-                XMPP address from which the answer comes.
+                is the XMPP address from which the answer comes.
             stanza: the request as XML text.
 
         Raises:

@@ -386,8 +386,9 @@ class Summer:
         journal: has the plans of the runs.
         begin_wall: stored rows about earlier deliveries are not counted.
         exact_before: deliveries that were due before this Unix time get exact sums, all others sums by
-        minute. only: the begin and the end of the due times that get sums. The rows around them still decide
-        how they count.
+            minute.
+        only: the begin and the end of the due times that get sums. The rows around them still decide how they
+            count.
     """
 
     def __init__(

@@ -39,7 +39,7 @@ class SumsGuard:
         part: the name of the sums, for the operator.
         skip_rows: moves the progress of the sums past the rows on which they fail, within a transaction.
         can_repair: returns True if the journal would replace a damaged file now. If not, damage counts as a
-        failure of the sums.
+            failure of the sums.
     """
 
     def __init__(

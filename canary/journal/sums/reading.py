@@ -44,10 +44,13 @@ def sums_between(
 
     Args:
         journal: one journal or several. Where several have watched a shard from one region, only one of them
-        counts. begin_wall: the begin of the period. end_wall: its end, which does not belong to it. width_s:
-        HOUR, MINUTE or EXACT. Sums at the edges are narrower, and wider ones stand in for those that are not
-        kept. stored_only: leave out what must be counted from rows: the last two minutes, and a journal of an
-        older format.
+            counts.
+        begin_wall: the begin of the period.
+        end_wall: its end, which does not belong to it.
+        width_s: HOUR, MINUTE or EXACT. Sums at the edges are narrower, and wider ones stand in for those that
+            are not kept.
+        stored_only: leave out what must be counted from rows: the last two minutes, and a journal of an older
+            format.
     """
     if begin_wall >= end_wall:
         return iter(())

@@ -110,9 +110,10 @@ async def alert_notifier(
         journal: the journal from which the notifications are made. It need not exist yet.
         random: for the pauses between attempts.
         say: gets a line for the operator when a destination refuses notifications, once for each reason, or
-        accepts them again. wall_offset_s: Unix time minus the agent's monotonic time. has_collector: returns
-        whether a collector receives traces at present. While it does not, notifications have a command
-            in place of links to traces.
+            accepts them again.
+        wall_offset_s: Unix time minus the agent's monotonic time.
+        has_collector: returns whether a collector receives traces at present. While it does not,
+            notifications have a command in place of links to traces.
         link: to the other agents of the fleet. The caller loads and runs it, and passes the events to it.
         standing: the keys of a scheduled run. The caller passes the events to it.
         times: by default `AlertTimes()`.

@@ -94,8 +94,7 @@ class NotificationQueue:
         read: the position in the journal up to which the destination has accepted everything.
         open_notices: the notifications that were not resolved at that position.
         refresh_s: the destination gets unresolved notifications again after this time, and resolved ones too
-        for
-            `resolved_for_s`.
+            for `resolved_for_s`.
         update_s: the shortest time between two updates about one subject.
     """
 

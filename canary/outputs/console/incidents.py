@@ -21,7 +21,8 @@ def incident_text(
 
     Args:
         view: the URL of the page that shows a trace, with `{trace_id}` in place of the id; empty if there is
-        none. command: the beginning of the command that shows a trace. The id of the heartbeat is appended.
+            none.
+        command: the beginning of the command that shows a trace. The id of the heartbeat is appended.
         collected: the heartbeats whose traces can be opened at `view`; None means all.
         details: whether to add the statistics and more examples.
     """

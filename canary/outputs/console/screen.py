@@ -486,10 +486,10 @@ async def run_screen(
         trace_view: URL of the page that shows a trace, with `{trace_id}` in place of the id.
         trace_command: the command that shows a trace if there is no URL. The id of a heartbeat follows it.
         steps: log entries that the agent did not write, such as the steps of a rehearsal. They are shown
-        among its own. Entries
-            may be added while the screen runs.
+            among its own. Entries may be added while the screen runs.
         has_collector: returns whether the collector accepts traces at present. While it does not, no URL is
-        shown. probes: the functions that the agent probes.
+            shown.
+        probes: the functions that the agent probes.
         page, alert_id, has_one_account: as in `ScreenState`.
     """
     state = ScreenState(

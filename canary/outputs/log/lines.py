@@ -33,7 +33,8 @@ async def run_lines(
 
     Args:
         write: is called with one line at a time, including its line end. It must not block for long. Its
-        OSError propagates. wall_offset_s: Unix time minus the agent's monotonic time.
+            OSError propagates.
+        wall_offset_s: Unix time minus the agent's monotonic time.
         trace_view: URL of the page that shows a trace, with `{trace_id}` in place of the id.
         trace_command: command that shows a trace if `trace_view` is empty. The id of a heartbeat follows it.
     """

@@ -123,7 +123,8 @@ async def keep_pushing(
     Args:
         clock: returns the present Unix time.
         say: is called with a message when the collector stops accepting metrics, and when it accepts them
-        again. constant: attributes that are added to every data point.
+            again.
+        constant: attributes that are added to every data point.
         started_wall: when the counters were zero, if that is not now.
     """
     zero_wall = clock() if started_wall is None else started_wall

@@ -62,8 +62,7 @@ def level_report(
         period: the time to report.
         objectives: the settings in `[objectives]`.
         expected: shards that are reported, as not watched, even if they have no delivery. So are the
-        functions that they probe.
-            Those that were not in service during the period are left out.
+            functions that they probe. Those that were not in service during the period are left out.
         only: if not empty, all other shards are left out.
         stored_only: leave out the heartbeats that are not summed yet. That is faster.
     """

@@ -84,11 +84,11 @@ async def serve_pages(
     Args:
         listener: the socket, as `bind` returns it.
         pages: maps each path to a function that gets the `Accept` header of a request and returns the
-        response. say: is called with a line of text about a bug, unless the caller has a supervisor.
+            response.
+        say: is called with a line of text about a bug, unless the caller has a supervisor.
         access: the settings for TLS and passwords. By default, neither is required.
         site: an async function that gets the requests for all other paths, and returns the response, or None
-        for status
-            404. By default, these paths get status 404.
+            for status 404. By default, these paths get status 404.
     """
     await _PageServer(pages, say, access or WebAccess(), site).http.run(listener)
 

@@ -117,7 +117,7 @@ class WebAccess:
     Args:
         path: the file. None allows every request, without TLS.
         say: is called with a line of text if a changed file is invalid. The previous settings then stay in
-        effect.
+            effect.
 
     Raises:
         WebConfigError: if the file is invalid at the start.

@@ -196,16 +196,15 @@ def alertmanager_body(
 
     Args:
         previous: the previous notification about the same failure, or None. An alert that was in it and is
-        not in `notice` ends
-            when the new state began.
+            not in `notice` ends when the new state began.
         holds_s: an alert ends after this time, unless it is sent again.
         labels: labels that all alerts get.
         beside: notifications about other failures that are not over. An alert that is in one of them is not
-        ended: two
-            incidents of one kind on one shard have the same labels, so their common alert ends with the last
-            of them.
+            ended: two incidents of one kind on one shard have the same labels, so their common alert ends
+            with the last of them.
         may_end: is called with the labels of each alert that has ended. If it returns False, the alert is
-        left out. severities: the values of the label `severity` in place of `page` and `ticket`.
+            left out.
+        severities: the values of the label `severity` in place of `page` and `ticket`.
     """
     # If the clock was set back since the end, `resolved_wall` is in the future and would keep the alert open
     # until then.
