@@ -113,7 +113,7 @@ class Origin:
     """The Unix time at which it was due, by the clock of the other agent."""
     period_s: float
     report: SenderReport | None
-    """None: the other agent runs a version of canary that sends no report."""
+    """None if the heartbeat carries no report."""
 
 
 def heartbeat_id(epoch: str, sender: str, seq: int) -> HeartbeatId:

@@ -60,7 +60,7 @@ def view_of(
     log = make_log(offset_s, trace_view, command, lambda: collector.accepts, alert_id=ids.of)
     text_of: Callable[[LogEntry], str] = partial(short_lines, width=shutil.get_terminal_size().columns)
     if not sys.stdout.isatty():
-        text_of, log.ready_mark = plain_line, "[canaries attached]"  # released scripts wait for these words
+        text_of = plain_line
     lines = partial(write_log, log=log, write=write, text_of=text_of)
     if is_verbose or not can_redraw():
         view = partial(_with_readers, partial(_keep_showing, lines), readers)

@@ -441,7 +441,7 @@ class Driver(Protocol):
     them, use the canary's newest open session, or open one for the length of the call.
 
     A driver may have the attribute `speedup_max`, set by `prepare`: how many times as often as usual a canary
-    may send while a failure is suspected. Its earlier name, `probes_max`, works too. A driver whose `stored`
+    may send while a failure is suspected. A driver whose `stored`
     makes a request for each heartbeat sets `reads_singly = True`, so that each counts against the limit of
     lookups.
 

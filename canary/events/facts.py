@@ -151,8 +151,6 @@ class Refused(Struct, frozen=True, gc=False):
     """Why it is excused. None for any other cause."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
-    may_be_own: bool = False
-    """Obsolete, and always False."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -170,8 +168,6 @@ class Unanswered(Struct, frozen=True, gc=False):
     That proves nothing about the shard."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
-    may_be_own: bool = False
-    """Obsolete, and always False."""
 
 
 class Attached(Struct, frozen=True, gc=False):
@@ -410,7 +406,7 @@ class Discovered(Struct, frozen=True, gc=False):
     period_s: float
     """The time between two heartbeats of its sender."""
     report: SenderReport | None = None
-    """None: the other agent runs a version of canary that sends no report."""
+    """None if the heartbeat carries no report."""
     step_s: float = 0.0
     """What must be added to `due_at` because the wall clocks were set since the agents started."""
     error_s: float | None = None

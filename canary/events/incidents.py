@@ -4,7 +4,7 @@ A judge reports a `FailureRecord`. The owner groups those with one cause into an
 and sent to people. If it has grouped several, the incident lists each as a `FunctionPart`.
 """
 
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
@@ -28,9 +28,6 @@ from canary.events.places import Deploy, FailingUsers, NodeCoverage, NodeRollout
 from canary.events.results import ShardResults
 from canary.events.subjects import FailingDelivery, FailingFunction, RestartingNodes, Subject
 from canary.events.verdicts import Kind
-
-_RESERVED = frozenset({"maintenance", "paged_wall", "parts"})
-"""Fields of the subclasses. `FailureRecord` only holds their positions, which released programs rely on."""
 
 
 class FailureRecord(Struct, frozen=True, gc=False):
@@ -75,9 +72,6 @@ class FailureRecord(Struct, frozen=True, gc=False):
 
     0 in records of versions that did not store it.
     """
-    if not TYPE_CHECKING:  # see `_RESERVED`
-        maintenance: str = ""
-        paged_wall: float | None = None
     deliveries: Rate = Rate(0, 0)
     """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the
     mean share.
@@ -137,8 +131,6 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """
     users: FailingUsers | None = None
     """Set if the failure affects certain test accounts, whichever node they use."""
-    if not TYPE_CHECKING:
-        parts: tuple[()] = ()
     episodes: tuple[Episode, ...] = ()
     """What has failed, in the order of time: the first episode and the latest ones.
 
@@ -188,8 +180,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:
         """Return `failure` as this type. The fields that a subclass adds have their defaults."""
-        names = (name for name in FailureRecord.__struct_fields__ if name not in _RESERVED)
-        fields: dict[str, Any] = {name: getattr(failure, name) for name in names}
+        fields: dict[str, Any] = {name: getattr(failure, name) for name in FailureRecord.__struct_fields__}
         fields["by_shard"] = tuple(map(cls.of, failure.by_shard))
         return cls(**fields)
 
@@ -303,13 +294,8 @@ AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
 class FunctionPart(FailureRecord, frozen=True, gc=False):
     """The failure of one chat function, such as editing, within an incident that affects several functions.
 
-    It has the fields of `FailureRecord`. Ignore its three further fields, `maintenance`, `paged_wall` and
-    `parts`: they are obsolete, and the enclosing `Incident` has their current values.
+    It has the fields of `FailureRecord`.
     """
-
-    maintenance: str = ""
-    paged_wall: float | None = None
-    parts: tuple["FunctionPart", ...] = ()
 
 
 class Incident(FailureRecord, frozen=True, gc=False):

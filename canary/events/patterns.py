@@ -30,4 +30,4 @@ class Pattern(Struct, frozen=True, gc=False):
     """True if lookups have missed messages since the groups formed, which may have separate stores."""
     confining_nodes: tuple[str, ...] = ()
     """For `scattered`, if some messages reach all groups: each missing one has reached the clients of just
-    one of these nodes. This is no form of its own, because released agents must be able to read it."""
+    one of these nodes."""

@@ -1,6 +1,6 @@
 """What an incident is about. `Incident.subject` derives it, so it is not stored.
 
-Every incident has a `kind`, because earlier versions require one. It describes only `FailingDelivery` and
+Every incident has a `kind`. It describes only `FailingDelivery` and
 `FailingFunction`. So use `match incident.subject`, and end with `assert_never`.
 """
 

@@ -187,8 +187,6 @@ class Trial(Struct, frozen=True, gc=False):
     """For a send that has failed: the class of the error."""
     is_persistent: bool = False
     """True if the node that failed this call has failed more calls in a row than chance explains."""
-    may_be_own: bool = False
-    """Obsolete, and always False."""
     is_slow: bool = False
     """True for a read that has worked within its timeout, and fails because it took unusually long."""
 
@@ -285,8 +283,6 @@ class RenewalDue(Struct, frozen=True, gc=False):
 
     canary: CanaryName
     at: float
-    is_cross_check: bool = False
-    """Obsolete, and always False. These attempts are now reported as `Tried` with `is_for_alert`."""
 
 
 class Settled(Struct, frozen=True, gc=False):

@@ -13,7 +13,7 @@ recalled: they are enlisted first, even if no node is vacant, because the failur
 
 The reserve adds no heartbeats. The planned senders keep their schedule, and all members of the region send
 what is due in rotation. So a heartbeat's id names a planned sender, and `Heartbeat.sender` the canary that
-has sent it. Other agents, of any version, see only the planned senders, whose node changes.
+has sent it. Other agents see only the planned senders, whose node changes.
 """
 
 from collections.abc import Callable, Sequence

@@ -211,7 +211,5 @@ async def _send_heartbeats(fleet: Fleet, clients: Iterable[Client], coverage: Co
 def _speedup(plan: Plan, shard: str, driver: Driver | None) -> int:
     """Return how many heartbeats a sender may send in one period, with the extra ones."""
     # A driver may have measured that the shard takes less than its documented limits.
-    driver_max = getattr(driver, "speedup_max", None)
-    if driver_max is None:
-        driver_max = getattr(driver, "probes_max", inf)  # the former name, which older drivers use
+    driver_max = getattr(driver, "speedup_max", inf)
     return int(min(plan.speedups.get(shard, 1), driver_max))

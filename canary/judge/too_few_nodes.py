@@ -56,7 +56,7 @@ class TooFewNodes:
         onset_wall = self._shortages[shard].since_wall
         before = self._tickets.get(shard)
         if before is None:
-            # Peers of earlier versions could not read a new kind. So `coverage` marks this ticket instead.
+            # `coverage` marks this ticket. Its kind has no meaning.
             before = new_ticket(self._owner.new_id, Kind.UNCONNECTABLE, shard, onset_wall, wall)
         ticket = replace(before, coverage=coverage, counted_wall=wall, last_failure_wall=wall)
         self._tickets[coverage.shard] = ticket

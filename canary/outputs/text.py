@@ -325,7 +325,7 @@ EXPLANATIONS_MAX = 3
 """Explanations of a failure that are written out if many fit equally well. JSON has all."""
 
 NOT_CONFIGURED = "the configuration no longer tests it"
-"""Why an incident has ended, for people. Events keep the text `NOT_PLANNED`, which older agents read."""
+"""Why an incident has ended, for people."""
 
 EXAMPLES_MAX = 3
 """Example traces of an incident. One shows what happened, two more show that it is always the same."""

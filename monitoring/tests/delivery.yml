@@ -212,39 +212,6 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: 'fleet_shard:canary_loss:ratio_rate5m{fleet="f", shard="s"}', value: 0.75}]
 
-  - name: from an agent of an older version, void, detached and rejected heartbeats count neither as failed nor as good deliveries
-    interval: 1m
-    input_series:
-      - series: canary_deliveries_total{fleet="f",shard="s",receiver="b",verdict="void"}
-        values: 0+60x120
-      - series: canary_deliveries_total{fleet="f",shard="s",receiver="b",verdict="detached"}
-        values: 0+60x120
-      - series: canary_deliveries_total{fleet="f",shard="s",receiver="b",verdict="rejected"}
-        values: 0+60x120
-      - series: canary_deliveries_total{fleet="f",shard="s",receiver="b",verdict="delivered"}
-        values: 0x120
-      - series: canary_deliveries_total{fleet="f",shard="s",receiver="b",verdict="undelivered"}
-        values: 0x120
-      - series: canary_deliveries_total{fleet="f",shard="diluted",receiver="b",verdict="void"}
-        values: 0+6000x120
-      - series: canary_deliveries_total{fleet="f",shard="diluted",receiver="b",verdict="delivered"}
-        values: 0+6x120
-      - series: canary_deliveries_total{fleet="f",shard="diluted",receiver="b",verdict="undelivered"}
-        values: 0+2x120
-    promql_expr_test:
-      - expr: '{__name__=~"fleet_shard:canary_(reach|loss):ratio_rate5m", shard="s"}'
-        eval_time: 2h
-      - expr: ALERTS{alertname="CanaryBudgetBurn", shard="s"}
-        eval_time: 2h
-      - expr: fleet_shard:canary_loss:ratio_rate5m{shard="diluted"}
-        eval_time: 2h
-        exp_samples: [{labels: 'fleet_shard:canary_loss:ratio_rate5m{fleet="f", shard="diluted"}', value: 0.25}]
-      - expr: ALERTS{alertname="CanaryBudgetBurn", shard="diluted", window="1h"}
-        eval_time: 2h
-        exp_samples:
-          - labels: ALERTS{alertname="CanaryBudgetBurn", alertstate="firing", fleet="f", severity="page", shard="diluted", window="1h"}
-            value: 1
-
   - name: one incident detected in two regions causes one page, which continues during a failed scrape
     interval: 1m
     input_series:

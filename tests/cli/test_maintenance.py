@@ -119,7 +119,7 @@ def test_maintenance_cannot_be_started_in_a_journal_without_an_agent_of_this_ver
     written(tmp_path / "canary.sqlite")
     done = on(tmp_path, "start", "1h", *WHY)
     assert done.code == 2
-    assert "no agent of this version has used this journal" in done.stderr
+    assert "this journal does not list its shards yet" in done.stderr
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from canary.cli.actions.status import health_of
 from canary.http.server import HttpResponse
 from canary.judge.spotcheck import Health
 from canary.outputs.briefing import briefing
-from canary.outputs.status.agent_status import PairStatus
+from canary.outputs.status.agent_status import RegionPairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.text import json_text
 from canary.outputs.web.http_server import bind, serve_pages
@@ -70,10 +70,9 @@ def test_a_healthy_agent_is_a_verdict_and_a_row_without_default_names():
 
 
 def test_the_routes_of_each_agent_and_the_reach_between_regions_are_shown():
-    near, far = PairStatus("us", "us", "us", 1.0), PairStatus("eu", "eu", "us", 0.5)
-    older = replace(HEALTHY, regions=("us",), region_pairs=())  # as an earlier version answers
-    first = replace(older, routes=18, pairs=(near, far))
-    second = replace(older, instance="b", routes=7, pairs=(replace(far, reach=None),))
+    near, far = RegionPairStatus("us", "us", "us", 1.0), RegionPairStatus("eu", "eu", "us", 0.5)
+    first = replace(HEALTHY, id="a", regions=("us",), routes=18, region_pairs=(near, far))
+    second = replace(first, id="b", instance="b", routes=7, region_pairs=(replace(far, reach=None),))
     with agent(first) as one, agent(second) as other:
         lines = [line.split() for line in invoke("status", one, other).stdout.splitlines()]
     assert lines[3][1:4] + lines[3][8:9] == ["us", "OK", "100%", "18"]

@@ -1,10 +1,9 @@
-"""A real agent of a released version as the peer of this one: no page is lost, and each alert ends."""
+"""A real agent of the last release as the peer of this one: no page is lost, and each alert ends."""
 
 import subprocess
 import sys
 from contextlib import ExitStack
 
-import httpx
 import pytest
 
 from tests.outputs.receiver import Receiver
@@ -13,18 +12,17 @@ from tests.support.proving import CANARY, ROOT, canary, canary_running, cluster_
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 
 NET, WAIT_S = 149, 240.0
-TRIGGERS = {"94b21e03": 2, "755c4ed2": 1}
-"""The events that a pager gets for one page, by the peer's version. The older one always sends its own."""
+LAST_RELEASE = "a3eab0c0"
+"""The commit of 0.7.0."""
 
 
 @pytest.mark.parametrize("killed", ["", "old", "new"])
-@pytest.mark.parametrize("released", TRIGGERS)
-def test_a_released_agent_as_a_peer(tmp_path, released, killed):
+def test_a_released_agent_as_a_peer(tmp_path, killed):
     source = subprocess.run(
-        ["git", "archive", released, "canary"], cwd=ROOT, capture_output=True, check=False
+        ["git", "archive", LAST_RELEASE, "canary"], cwd=ROOT, capture_output=True, check=False
     )
     if source.returncode:
-        pytest.skip(f"this checkout has no commit {released}")
+        pytest.skip(f"this checkout has no commit {LAST_RELEASE}")
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=source.stdout, check=True)
     # `-m` finds the package in the current folder first.
     programs, ports = {"old": [sys.executable, "-m", "canary"], "new": [CANARY]}, (9464, 9465)
@@ -55,10 +53,6 @@ def test_a_released_agent_as_a_peer(tmp_path, released, killed):
             )
             agents[name] = stack.enter_context(running)
             agents[name].wait_event("settled")
-        statuses = [
-            httpx.get(f"http://127.{NET}.99.1:{port}/api/status", trust_env=False).json() for port in ports
-        ]
-        assert ["region_pairs" in status for status in statuses] == [False, True]
 
         journal = ["--journal", tmp_path / "new.sqlite"]
         for is_over, words in ((False, ["start", "1h", "--why", "work"]), (True, ["end"])):
@@ -68,7 +62,7 @@ def test_a_released_agent_as_a_peer(tmp_path, released, killed):
         cluster.order("deploy", "--build", "local-fanout", "--region", "us-east", "--pause", "0s")
         for agent in agents.values():
             agent.wait_event("incident")
-        pager.wait(lambda one: len(one.requests) >= TRIGGERS[released])
+        pager.wait(lambda one: one.requests)
         chat.wait(lambda one: one.requests)
         assert len({one.json["dedup_key"] for one in pager.requests[:2]}) == 1
         if killed:

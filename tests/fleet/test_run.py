@@ -249,12 +249,11 @@ async def test_an_agent_without_the_secret_names_the_creator_of_the_channels_at_
     assert others == [*plan.canaries]
 
 
-@pytest.mark.parametrize("name", ["speedup_max", "probes_max"])
 @pytest.mark.parametrize(("measured", "speedup"), [(None, 5), (99.0, 5), (2.9, 2)])
-def test_a_driver_may_have_measured_that_a_shard_takes_fewer_extra_heartbeats(measured, speedup, name):
+def test_a_driver_may_have_measured_that_a_shard_takes_fewer_extra_heartbeats(measured, speedup):
     config = demo_config()
     plan = make_plan(replace(config, heartbeat=replace(config.heartbeat, period_s=5.0)), Random(1))
-    driver = SimpleNamespace() if measured is None else SimpleNamespace(**{name: measured})
+    driver = SimpleNamespace() if measured is None else SimpleNamespace(speedup_max=measured)
     assert run._speedup(plan, "us-east", driver) == speedup
 
 

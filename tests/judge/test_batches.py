@@ -103,9 +103,7 @@ def test_the_detector_finds_the_same():
 def test_the_history_has_the_same_records():
     one, other = TrialHistory(), TrialHistory()
     for finding in findings():
-        if isinstance(finding, Deliveries | Successes):
-            one.postpone_all(finding)
-        elif isinstance(finding, Outcome | Trial):
+        if isinstance(finding, Deliveries | Successes | Outcome | Trial):
             one.postpone(finding)
         for event in flat([finding]):
             if isinstance(event, Outcome | Trial):
@@ -123,7 +121,7 @@ def test_the_history_forgets_the_oldest_arrivals():
     (event, *_) = [one for one in findings() if isinstance(one, Deliveries) and len(one.places) > 1]
     history, size = TrialHistory(), len(event.places)
     for _ in range(2 * RECENT_MAX // size):
-        history.postpone_all(event)
+        history.postpone(event)
     assert RECENT_MAX <= history._postponed[Aspect.LIVE].size < RECENT_MAX + size
 
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from canary.events import FAILED, Kind, Verdict
+from canary.events import Kind
 from tests.monitoring.promql import (
     MONITORING,
     RULES,
@@ -48,12 +48,6 @@ BROKEN = {
 @pytest.mark.parametrize("rule", rules(), ids=lambda rule: rule.name)
 def test_a_rule_uses_only_metrics_that_exist(rule):
     check_names(rule.expression)
-
-
-def test_for_older_agents_the_service_level_counts_delivered_and_failed_verdicts():
-    used = {frozenset(verdicts.split("|")) for verdicts in re.findall(r'verdict=~"(.*?)"', RULES.read_text())}
-    failed = {verdict.value for verdict in FAILED}
-    assert used == {frozenset(failed), frozenset({*failed, Verdict.DELIVERED.value})}
 
 
 @pytest.mark.parametrize("alert", alerts(), ids=lambda alert: alert.name)

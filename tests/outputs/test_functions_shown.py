@@ -89,7 +89,7 @@ def test_status_fleet_screen_and_metrics_agree_on_the_state(case):
     assert status.text.startswith("All is well") == (state == "ok")
     assert (status.shards, status.reach, status.cells) == (HEALTHY.shards, HEALTHY.reach, HEALTHY.cells)
     assert health_of([AgentAnswer("url", status)]) is health
-    fleet = fleet_status(replace(HEALTHY, agent="other"), [FleetAgent("url", status)])
+    fleet = fleet_status(replace(HEALTHY, agent="other", id="other"), [FleetAgent("url", status)])
     assert (fleet.state, fleet.rows[0].state) == (state, state)
     groups = [*map(group, FUNCTIONS)]
     screen, metrics = ScreenState("demo", WALL_OFFSET_S, probes=LatestProbes(groups)), FunctionMetrics(groups)

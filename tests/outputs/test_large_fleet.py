@@ -18,7 +18,7 @@ from canary.outputs.console.terminal import TextConsole
 from canary.outputs.page.history import History
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import incident_report
-from canary.outputs.status.agent_status import PairStatus
+from canary.outputs.status.agent_status import RegionPairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.testing.memory import BORN_WALL
 from tests.outputs.page.states import HEALTHY
@@ -106,7 +106,9 @@ def check_live_charts(played: Scene, journal: Path) -> None:
 
 
 def test_the_status_of_many_shards_in_one_region_does_not_name_it():
-    pairs = tuple(PairStatus(shard, "here", "here", 0.5 if shard == LARGE_SHARD else 1.0) for shard in HOMES)
-    status = replace(HEALTHY, pairs=pairs, region_pairs=())
+    pairs = tuple(
+        RegionPairStatus(shard, "here", "here", 0.5 if shard == LARGE_SHARD else 1.0) for shard in HOMES
+    )
+    status = replace(HEALTHY, region_pairs=pairs)
     lines = printed(80, *status_parts([AgentAnswer("http://agent", status)], 80)).splitlines()
     assert lines[-len(HOMES)].split() == [LARGE_SHARD, "50%"]

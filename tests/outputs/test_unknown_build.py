@@ -29,11 +29,10 @@ def test_the_live_state_and_a_report_have_one_build():
 
 
 @pytest.mark.parametrize("make_log", [LogBuilder, BriefLog])
-def test_the_log_has_only_the_real_change_and_marks_its_first_entry(make_log):
-    log = make_log(0.0, ready_mark="[ready]")
+def test_the_log_has_only_the_real_change(make_log):
+    log = make_log(0.0)
     events = [*EVENTS, Attached(NEAR, 60.0, "node", "v2", "c")]
     entries = [entry for event in events for entry in log.observe(event)] + log.flush()
-    assert [entry.text for entry in entries if "was" in entry.text or "[ready]" in entry.text] == [
-        "1 test client attached to node [ready]",
+    assert [entry.text for entry in entries if "was" in entry.text] == [
         "1 test client attached to node (v2, was v1)",
     ]

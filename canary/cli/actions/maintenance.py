@@ -135,9 +135,7 @@ def open_for_writing(journal: Path) -> Iterator[Follower]:
 def _check_shards(follower: Follower, journal: Path, shards: Iterable[str]) -> None:
     known = known_shards(follower)
     if not known:
-        exit_with(
-            f"{journal}: no agent of this version has used this journal; start `canary run` with it first"
-        )
+        exit_with(f"{journal}: this journal does not list its shards yet; start `canary run` with it first")
     for shard in shards:
         if shard not in known:
             exit_with(f"{journal}: there is no shard `{shard}`; there are: {', '.join(known)}")

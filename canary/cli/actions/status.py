@@ -54,7 +54,7 @@ def _of_own_file(answers: list[AgentAnswer], config: Path, tls: ssl.SSLContext |
     if own := [one for one in found if one.status and _is_same_file(one.status.config, config)]:
         return own
     if usual.status is None or not _has_other_content(usual.status.config, config):
-        return answers  # an agent of a copy, in a container, or of an earlier version
+        return answers  # an agent of a copy, or in a container
     problem = f"this is the agent of {one_line(usual.status.config)}; give the URL of the one that you mean"
     return [AgentAnswer(usual.url, problem=problem)]
 

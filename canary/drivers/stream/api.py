@@ -563,13 +563,11 @@ class BeyondReplay(LookFailed):
 
 
 class TokenRefused(Unauthorized):
-    """Raised when Stream Chat rejects a token, but may accept a new one. `code` is Stream's error code."""
+    """Raised when Stream Chat rejects a token, but may accept a new one. `stream_code` is the API's code."""
 
-    code: int  # type: ignore[assignment]  # a released name, which `code_of` ignores
-
-    def __init__(self, reason: str, remedy: str, code: int) -> None:
+    def __init__(self, reason: str, remedy: str, stream_code: int) -> None:
         super().__init__(reason, remedy)
-        self.code = code
+        self.stream_code = stream_code
 
 
 class ProxyRefused(WrongProtocol):

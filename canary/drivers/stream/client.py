@@ -258,10 +258,10 @@ class StreamClient:
                 try:
                     websocket, hello = await opening(token)
                 except TokenRefused as refused:
-                    self._api.renew_token(token, refused.code)
+                    self._api.renew_token(token, refused.stream_code)
                     websocket, hello = await opening(await self._api.user_token(canary.name))
                     again = partial(self._open, canary=canary, channels=(), presence=False, token=token)
-                    if refused.code == WRONG_SIGNATURE and await connects_elsewhere(canary, again):
+                    if refused.stream_code == WRONG_SIGNATURE and await connects_elsewhere(canary, again):
                         raise
                 except ProxyRefused:
                     if not await self._api.renew_for_proxy(canary.name, token):

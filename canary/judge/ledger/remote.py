@@ -233,7 +233,7 @@ class RemoteSenders:
                 put_bounded(self._maybe_old, found.heartbeat, None, HELD_MAX)
                 return []
 
-        report = found.report or SenderReport()  # older versions send none
+        report = found.report or SenderReport()
         heartbeat = sender.heartbeat(found.heartbeat, found.seq, due_at, found.due_wall)
         sent = SentElsewhere(heartbeat, at=found.at, sent_at=latest_due_at + report.lag_s, error_s=error_s)
         acked = self._nodes.acked(sender.canary, found.heartbeat, found.at, report.node, report.build)
@@ -341,7 +341,7 @@ class RemoteSenders:
     ) -> None:
         """Make `heartbeat` the sender's newest. Those in the gap that it does not report become unclear.
 
-        Older versions of canary report nothing about earlier heartbeats, and others only about the last few.
+        A heartbeat reports only about the last few, or about none.
         For example, if the newest was 10, and 16 reports 15 and 14, then 11 to 13 become unclear.
         """
         epoch = epoch_of(heartbeat.id)

@@ -130,8 +130,6 @@ class TrialHistory:
         elif isinstance(event, Outcome) and event.live is not EXPECTED:  # what is only expected shows nothing
             self._postponed[LIVE].add(event, 1)
 
-    postpone_all = postpone  # a released name, which programs that import this class may use
-
     def forget(self, before_at: float) -> None:
         """Drop the trials from before this time."""
         for postponed in self._postponed.values():
@@ -178,8 +176,6 @@ class TrialHistory:
         source = LIVE if isinstance(event, Outcome) else source_of(event.aspect)
         self._catch_up(source)
         return self._add(source, event)
-
-    outcome = trial = add  # released names, as `postpone_all` is
 
     def _add(self, source: Aspect, event: Outcome | Trial) -> TrialChange:
         """Merge an event into the record of its test, or make a new record.

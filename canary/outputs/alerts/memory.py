@@ -1,7 +1,6 @@
 """What the notifier remembers beside its cursors, so that a changed configuration keeps what was sent.
 
-It is one note in the journal. Journals of earlier versions have none; their cursors are numbered by the order
-of the addresses in the configuration. This module is pure.
+It is one note in the journal. This module is pure.
 """
 
 from collections.abc import Collection, Sequence
@@ -48,10 +47,6 @@ class RememberedSubject(LastPage, kw_only=True):
     installation: str = ""
     limited: dict[str, LastPage] = {}
     """By the name of each destination with `shards`."""
-    sent_wall: dict[str, UnixTime] = {}
-    keys: dict[str, str] = {}
-    replaced_keys: dict[str, str] = {}
-    """Only earlier versions write these three. `NotificationLog` takes them over."""
 
 
 class Absence(Struct, frozen=True):

@@ -1,8 +1,7 @@
 """The keys of alerts that agents have in common without a common log, as across a cut link.
 
 Each of them sends its own events, and PagerDuty joins those with one key. An agent lists its keys in `alerts`
-of its status, which is all that a released version reads. One that finds no key there computes it from shard,
-day and the ids of all agents.
+of its status. One that finds no key there computes it from shard, day and the ids of all agents.
 """
 
 from collections.abc import Iterable, Iterator
@@ -49,7 +48,7 @@ def listed_keys(
     for status in statuses:
         incidents: dict[str, Incident] = {incident.id: incident for incident in status.incidents}
         for alert in status.alerts:
-            # The keys of the oldest versions have no suffix.
+            # A key has no suffix if its agent had no peers when it paged.
             is_here = alert.key.endswith(suffix) if "." in alert.key else alert.destination == destination
-            if suffix and is_here and alert.is_open and alert.incident in incidents:
+            if suffix and is_here and alert.incident in incidents:
                 yield incidents.pop(alert.incident), alert.key

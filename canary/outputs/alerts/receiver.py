@@ -132,7 +132,6 @@ class Receiver(ABC):
         """
         identity = f"{self.destination.kind} {self.identity(address)}"
         if self.needs(address).keys:
-            # The log of a released version has none, so that agent must not send for this one.
             identity += " with keys"
         return blake2b(identity.encode(errors="replace"), digest_size=6).hexdigest()
 

@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -147,7 +147,7 @@ class StoredAlerts:
         if self._reserve.content:
             return msgspec.json.decode(self._reserve.content, type=AlertMemory)
         note = self.follower.notes(NOTE, object).get("", {})
-        return msgspec.convert(note, AlertMemory)
+        return _with_old_keys(msgspec.convert(note, AlertMemory), note)
 
     def _start_cursor(self, cursor: str, first: int, was_removed: bool) -> int:
         try:
@@ -186,6 +186,17 @@ class StoredAlerts:
             for position, event in self._last_events(self.newest).items()
         ]
         return min(beginnings, default=self.newest + 1) - 1
+
+
+def _with_old_keys(memory: AlertMemory, note: Any) -> AlertMemory:
+    """Add the keys that an old note has with each subject, by destination, to `open_keys`."""
+    for subject, stored in note.get("subjects", {}).items():
+        for field in ("replaced_keys", "keys"):
+            for destination, key in msgspec.convert(stored.get(field, {}), dict[str, str]).items():
+                keys = memory.open_keys.setdefault(_cursor_name(destination, 1), {}).setdefault(subject, [])
+                if key not in keys:
+                    keys.append(key)
+    return memory
 
 
 def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:

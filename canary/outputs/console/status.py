@@ -18,7 +18,7 @@ from canary.outputs.console.function_states import STYLES, function_lines
 from canary.outputs.console.terminal import FittedTable, WrappedText
 from canary.outputs.functions import OK, PAGE, TICKET, UNKNOWN_STATE, shown_state
 from canary.outputs.region_matrix import slow_reading
-from canary.outputs.status.agent_status import AgentStatus, PairStatus, RegionPairStatus
+from canary.outputs.status.agent_status import AgentStatus, RegionPairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.status.coordination import PeerStatus, acknowledgement_text
 from canary.outputs.status.fleet_status import (
@@ -146,7 +146,7 @@ class _PairRow(NamedTuple):
 
 def _pair_table(statuses: Sequence[AgentStatus]) -> Table:
     """Return a row for each pair, the worst first. A single region is not named."""
-    rows = [_pair_row(pair, status) for status in statuses for pair in status.region_pairs or status.pairs]
+    rows = [_pair_row(pair, status) for status in statuses for pair in status.region_pairs]
     rows.sort(key=lambda row: (-BEST_FIRST.index(row.reading.state), row.shard, row.sender, row.receiver))
     has_regions = len({region for row in rows for region in (row.sender, row.receiver)}) > 1
     table = Table(box=None, pad_edge=False, header_style="dim")
@@ -159,9 +159,9 @@ def _pair_table(statuses: Sequence[AgentStatus]) -> Table:
     return table
 
 
-def _pair_row(pair: PairStatus, status: AgentStatus) -> _PairRow:
+def _pair_row(pair: RegionPairStatus, status: AgentStatus) -> _PairRow:
     reading = CellReading(pair.reach)
-    if isinstance(pair, RegionPairStatus) and pair.latency:
+    if pair.latency:
         there = pair.shard, pair.receiver_region
         received = (one.reading for one in status.cells if (one.shard, one.receiver_region) == there)
         if slow := slow_reading(received, pair.latency.p99_s):

@@ -161,8 +161,6 @@ class LogBuilder:
     """
     alert_id: Callable[[Incident], IncidentId] = field(default=attrgetter("id"), kw_only=True)
     """Returns the id that the alert of an incident shows, which a peer may have given it."""
-    ready_mark: str = field(default="", kw_only=True)
-    """Follows the first entry about new sessions, for scripts that wait for the start."""
     _group_began_at: float = 0.0
     """The time of the first event that waits in `_groups`, `_attached` or `_detached`."""
     _groups: Counter[CountedLine] = field(default_factory=Counter)
@@ -299,8 +297,7 @@ class LogBuilder:
         attached_nodes = {node for node, _ in self._attached}
         entries += self._fold_entries(self._group_began_at, self._folding.end_losses(attached_nodes))
         for text in self._attached_texts():
-            entries.append(self._entry(self._group_began_at, "session", f"{text} {self.ready_mark}"))
-            self.ready_mark = ""
+            entries.append(self._entry(self._group_began_at, "session", text))
         return entries + self._unfolded(self._groups)
 
     def _unfolded(self, counts: Mapping[CountedLine, int]) -> list[LogEntry]:

@@ -113,6 +113,6 @@ def _counted(incident: Incident, leading: ResultRow | None) -> ResultRow:
         return ResultRow(Activity.RECEIVE, RowState.FAILING, users.total, len(users.names), is_exact=True)
     if leading:
         return leading
-    # Functions have no leading row, and agents of early versions report only the mean.
+    # Functions have no leading row.
     rate = incident.current if incident.current.total else incident.deliveries
     return ResultRow(Activity.RECEIVE, RowState.FAILING, rate.total, rate.missed)

@@ -329,8 +329,7 @@ def _compress(body: bytes, compression: str) -> bytes:
 
 def _tls_context(settings: OtlpSettings) -> ssl.SSLContext:
     # Raises OSError also for a file that is not a certificate.
-    # Earlier versions sent with `requests`, which reads these two variables.
-    trusted = settings.ca_file or os.environ.get("REQUESTS_CA_BUNDLE") or os.environ.get("CURL_CA_BUNDLE")
+    trusted = settings.ca_file
     for file in filter(None, (trusted, settings.client_certificate, settings.client_key)):
         os.stat(file)  # the error of `ssl` for a missing file does not name it
     if not trusted:

@@ -1,7 +1,6 @@
 """Collects what a cell of the grid opens: the state in each region, the nodes, and the last results here."""
 
 from typing import NamedTuple
-from urllib.parse import urlencode
 
 from canary.events import Probed
 from canary.functions import FUNCTIONS, TEXT
@@ -113,10 +112,4 @@ def _last_probes(follower: Follower, shard: str, function: str) -> list[Probed]:
 
 
 def _results_address(row: FleetRow, cell: FleetCell) -> str:
-    page, status = cell.agent.page, cell.agent.status
-    if status is None or status.id:
-        return f"{page}{cell_address(row.shard, row.function)}"
-    # An agent without an id runs a version that has no page for a cell.
-    if row.function == TEXT:
-        return f"{page}heartbeats?{urlencode({'shard': row.shard}, errors='replace')}"
-    return f"{page}#functions"
+    return f"{cell.agent.page}{cell_address(row.shard, row.function)}"

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.region_matrix import RegionCell, RegionMatrix, latency_text, region_matrix, slow_reading
-from canary.outputs.status.agent_status import RegionPairStatus
 from canary.outputs.status.fleet_status import FleetAgent, FleetStatus
 
 SLOW_CELLS_MAX = 50
@@ -24,10 +23,9 @@ def _cells_of(agent: FleetAgent, shard: str) -> Iterator[RegionCell]:
     for cell in agent.status.cells:
         if cell.is_slow and cell.shard == shard and len(received[cell.receiver_region]) < SLOW_CELLS_MAX:
             received[cell.receiver_region].append(cell.reading)
-    # In earlier versions only one region sends, so their `pairs` mean the same.
-    for pair in agent.status.region_pairs or agent.status.pairs:
+    for pair in agent.status.region_pairs:
         if pair.shard == shard:
-            latency = pair.latency if isinstance(pair, RegionPairStatus) else None
+            latency = pair.latency
             text = latency_text(latency.p50_s, latency.p99_s, latency.error_s) if latency else ""
             share = pair.reach if agent.current else None  # a silent agent keeps its column, without results
             slow = slow_reading(received[pair.receiver_region], latency.p99_s) if latency else None

@@ -114,7 +114,6 @@ class LatencyStatus(Struct, frozen=True):
     None: the clocks cannot be compared, so the latencies count from the fastest delivery.
     """
     p95_s: float | None = None
-    """None in earlier versions."""
 
 
 class RegionPairStatus(PairStatus, frozen=True):
@@ -170,15 +169,8 @@ class AlertStatus(Struct, frozen=True):
     key: str
     """The key of the alert at the destination."""
     since_wall: float
-    is_final: bool
-    """False while the agent may still take the key of a peer."""
-    is_open: bool = True
-    """False if the incident has ended for this agent."""
-    ended_for: tuple[str, ...] | None = None
-    """None until the agent has ended the alert.
-
-    Then the ids of the peers' alerts that need no end of their own.
-    """
+    is_final: bool = True
+    """Always True. A peer of 0.7.0 requires it, as well as `id` and `since_wall`."""
 
 
 class AgentStatus(Struct, frozen=True):
@@ -244,7 +236,7 @@ class AgentStatus(Struct, frozen=True):
     id: str = ""
     """Distinguishes it from all other agents, also on one host.
 
-    A restart keeps it. Empty in earlier versions.
+    A restart keeps it.
     """
     only_shards: tuple[str, ...] = ()
     """The shards that it watches, if its regions watch further ones. Else empty."""
@@ -261,16 +253,16 @@ class AgentStatus(Struct, frozen=True):
     agent_acknowledgements: tuple[Acknowledgement, ...] = ()
     """As `acknowledgements`, for alerts about agents.
 
-    These have no `state`, which released versions require there.
+    These have no `state`.
     """
     maintenance_windows: tuple[MaintenanceWindow, ...] = ()
     """All windows in its journal, also planned and ended ones, for its peers."""
     region_pairs: tuple[RegionPairStatus, ...] = ()
-    """`pairs` for each region that sends. Empty in earlier versions."""
+    """`pairs` for each region that sends."""
     is_starting: bool = False
     """True if `state` is `unknown` only because the first tests have no result yet."""
     config: str = ""
-    """The path of its configuration file. Empty in earlier versions."""
+    """The path of its configuration file."""
 
     @property
     def place(self) -> str:

@@ -145,7 +145,7 @@ async def _refusal(response: httpx.Response) -> str:
     if code == 401:
         return f"a password is required; put it into {_netrc_path()}"
     if code == 404:
-        return "HTTP 404; only an agent of this version or a later one has /api/status"
+        return "HTTP 404; no agent has this address. Check its port and its path"
     # An agent gives no other status, so this is the answer of a proxy or of another program.
     detail = response.headers.get("location", "").partition("?")[0]
     if not detail and response.headers.get("content-type", "").startswith("text/plain"):

@@ -19,7 +19,7 @@ class PeerStatus(Struct, frozen=True):
     url: str
     """The address without a password."""
     id: str = ""
-    """`AgentStatus.id` of the peer. Empty if it has never answered, or runs an earlier version."""
+    """`AgentStatus.id` of the peer. Empty if it has never answered."""
     name: str = ""
     """`AgentStatus.place` of the peer. Empty if it has never answered."""
     shards: tuple[str, ...] = ()
@@ -37,7 +37,7 @@ class Thread(Struct, frozen=True):
     agent: str
     subject: str
     installation: str = ""
-    """`AgentStatus.id` of that agent. Empty if an earlier version sent the first message."""
+    """`AgentStatus.id` of that agent."""
     absence_wall: float | None = None
     """For a silent agent, when the alert was opened.
 
@@ -65,8 +65,6 @@ class LastMessage(Struct, frozen=True):
     """The recent messages that were no reminders."""
     state: Incident | None = None
     """The last failing state that was sent. None for a fault of an agent."""
-    has_recovered: bool = False
-    """True if any message has reported a recovery. Only released versions read it."""
     recovering_since_wall: float | None = None
     """The time of the last failure, if this message reports a recovery."""
     is_refused: bool = False
@@ -80,7 +78,7 @@ class LastMessage(Struct, frozen=True):
     paged_wall: float = 0.0
     """When it last paged without an acknowledgement in effect. Earlier ones no longer count."""
     reason: str = ""
-    """Why it was due. Empty in records of earlier versions."""
+    """Why it was due."""
 
     @property
     def has_paged(self) -> bool:

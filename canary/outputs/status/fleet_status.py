@@ -200,15 +200,9 @@ def _distinct(own: AgentStatus, peers: Iterable[FleetAgent]) -> Iterable[FleetAg
         own_urls |= {peer.url for peer in answering_first if peer.url not in known and "@" not in peer.url}
     others = [peer for peer in answering_first if peer.status or peer.url not in own_urls]
     for agent in (FleetAgent("", own), *others):
-        identity = _identity(agent.status) if agent.status else agent.url
+        identity = agent.status.id if agent.status else agent.url
         by_identity.setdefault(identity, replace(agent, last_known=known.get(agent.url)))
     return by_identity.values()
-
-
-def _identity(status: AgentStatus) -> object:
-    # Earlier versions have no id. The time of the start would not do, because a reload changes it between two
-    # answers.
-    return status.id or (status.agent, status.place, tuple(shard.name for shard in status.shards))
 
 
 def _known(state: str) -> str:

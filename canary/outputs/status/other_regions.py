@@ -58,10 +58,8 @@ def _receives_nothing(incident: Incident) -> bool:
 
 def _works(shard: ShardStatus, peer: AgentStatus, incident: Incident) -> bool:
     lasted_s = peer.wall - incident.onset_wall
-    if peer.blind_since_wall is not None:
+    if peer.blind_since_wall is not None or shard.delivered_wall is None:
         return False
-    if shard.delivered_wall is None:  # earlier versions do not report it
-        return shard.state == OK and lasted_s > DETECTED_S + peer.window_s
     if shard.delivered_wall < max(incident.onset_wall + AFTER_ONSET_S, peer.wall - peer.window_s):
         return False
     if incident.path.points_to_network if incident.path else incident.down_shards:

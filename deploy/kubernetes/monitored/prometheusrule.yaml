@@ -12,51 +12,30 @@ spec:
     # not count:
     #   unwatched  the test client itself had a fault. As arrived, this would hide a failure; as failed, it would page for the test client
     #   replaced   a session was replaced in time, as during a deploy
-    # The part after `or` is for agents of versions without this metric. It misses what fails before a message is accepted.
 
     - name: canary-slo
       interval: 1m
       rules:
         - record: fleet_shard:canary_deliveries_counted:rate5m
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[5m]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"delivered|late|undelivered|unreplayed|lost"}[5m]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[5m]))
         - record: fleet_shard:canary_deliveries_failed:rate5m
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[5m]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"late|undelivered|unreplayed|lost"}[5m]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[5m]))
         - record: fleet_shard:canary_deliveries_counted:rate30m
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[30m]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"delivered|late|undelivered|unreplayed|lost"}[30m]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[30m]))
         - record: fleet_shard:canary_deliveries_failed:rate30m
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[30m]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"late|undelivered|unreplayed|lost"}[30m]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[30m]))
         - record: fleet_shard:canary_deliveries_counted:rate1h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[1h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"delivered|late|undelivered|unreplayed|lost"}[1h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[1h]))
         - record: fleet_shard:canary_deliveries_failed:rate1h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[1h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"late|undelivered|unreplayed|lost"}[1h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[1h]))
         - record: fleet_shard:canary_deliveries_counted:rate2h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[2h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"delivered|late|undelivered|unreplayed|lost"}[2h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[2h]))
         - record: fleet_shard:canary_deliveries_failed:rate2h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[2h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"late|undelivered|unreplayed|lost"}[2h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[2h]))
         - record: fleet_shard:canary_deliveries_counted:rate6h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[6h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"delivered|late|undelivered|unreplayed|lost"}[6h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result=~"arrived|failed"}[6h]))
         - record: fleet_shard:canary_deliveries_failed:rate6h
-          expr: |
-            sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[6h]))
-            or sum by (fleet, shard) (rate(canary_deliveries_total{verdict=~"late|undelivered|unreplayed|lost"}[6h]))
+          expr: sum by (fleet, shard) (rate(canary_availability_deliveries_total{result="failed"}[6h]))
         # The rates over days are sums of the 5-minute rates, because a rate over the counters would read millions of samples.
         # 60 is the interval of this group in seconds.
         - record: fleet_shard:canary_deliveries_counted:rate1d

@@ -11,10 +11,9 @@ TYPING = replace(EDIT, function="typing", kind=Kind.MISDELIVERED)
 BOTH = replace(Incident.of(EDIT), parts=(FunctionPart.of(EDIT), FunctionPart.of(TYPING)), paged_wall=20.0)
 
 
-def test_parts_that_were_stored_as_incidents_open_and_keep_their_released_fields():
+def test_parts_that_were_stored_as_incidents_open():
     stored = msgspec.to_builtins(replace(BOTH, parts=(Incident.of(EDIT), Incident.of(TYPING))))
     assert msgspec.convert(stored, Incident) == BOTH
-    assert stored["parts"][0].keys() - msgspec.to_builtins(BOTH.parts[0]).keys() == {"traced_as"}
 
 
 def test_a_judge_continues_a_failure_without_the_fields_of_its_alert():

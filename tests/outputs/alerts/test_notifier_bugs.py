@@ -135,7 +135,7 @@ async def test_an_incident_that_cannot_be_worded_pages_and_ends(run):
     [
         [],
         {"subjects": {"i1": {"fleet": 1}}},
-        {"subjects": {"i1": {"fleet": "f", "agent": "a", "sent_wall": {"alerts.a": -1e300}}}},
+        {"subjects": {"i1": {"fleet": "f", "agent": "a", "keys": {"a": 1}}}},
         {"numbers": {"a": {"x": 1, "y": 1}}},
     ],
 )

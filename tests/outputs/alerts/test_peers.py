@@ -9,7 +9,6 @@ from canary.events.acknowledgements import Acknowledgement
 from canary.events.alarms import Episode
 from canary.outputs.alerts.fleet.answers import GRACE_S
 from canary.outputs.alerts.fleet.messages import RENEW_S
-from canary.outputs.alerts.memory import RememberedSubject
 from canary.supervision import supervising
 from tests.outputs.alerts.fleet.rig import fleet, on_node, paged
 
@@ -112,16 +111,13 @@ async def test_other_routing_keys_and_other_installations_have_their_own_alerts(
     assert sorted(world.changes()) == ["resolve 1", "resolve 2", "trigger 1", "trigger 2"]
 
 
-async def test_the_keys_that_a_released_version_has_stored_are_ended(autojump_clock):
+async def test_a_record_without_a_key_gets_the_newest_of_the_open_ones(autojump_clock):
     async with fleet("a") as world:
         (agent,) = await paged(world, routing_key=KEY)
         agent.kill()
         memory = agent.memory
         memory.messages["chat"]["i-a"] = replace(memory.messages["chat"]["i-a"], key="")
-        memory.subjects["i-a"] = RememberedSubject(
-            fleet="demo", agent="a", keys={"chat": "second"}, replaced_keys={"chat": "first"}
-        )
-        memory.open_keys.clear()
+        memory.open_keys["chat"] = {"i-a": ["first", "second"]}
         await end(world.start("a", routing_key=KEY, before=agent))
     assert sorted(world.events[1:]) == [("resolve", "first"), ("resolve", "second")]
 

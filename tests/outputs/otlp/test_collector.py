@@ -358,17 +358,13 @@ def test_a_collector_that_asks_for_a_certificate_of_the_client_gets_it(protocol,
         assert collector(asking.endpoint).take(SPANS)
 
 
-def test_the_authority_of_the_specification_has_priority_over_that_of_earlier_versions(monkeypatch, tmp_path):
-    right, wrong = trustme.CA(), trustme.CA()
+def test_only_the_variable_of_the_specification_names_the_authority(monkeypatch, tmp_path):
+    right = trustme.CA()
     right.cert_pem.write_to_path(tmp_path / "right.pem")
-    wrong.cert_pem.write_to_path(tmp_path / "wrong.pem")
-    monkeypatch.setenv("CURL_CA_BUNDLE", str(tmp_path / "wrong.pem"))
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "right.pem"))
     with Collector(certificate=right.issue_cert("localhost")) as receiver:
         collector = HttpCollector(receiver.endpoint)
         assert not collector.take(SPANS)
-        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "right.pem"))
-        assert collector.take(SPANS)
-        monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(tmp_path / "wrong.pem"))
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_CERTIFICATE", str(tmp_path / "right.pem"))
         assert HttpCollector(receiver.endpoint).take(SPANS)
         monkeypatch.setenv(

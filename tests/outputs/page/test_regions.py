@@ -8,11 +8,10 @@ from msgspec.structs import replace
 from canary.events import SentElsewhere
 from canary.outputs.live import LiveState
 from canary.outputs.page.history import History
-from canary.outputs.page.regions import fleet_regions
 from canary.outputs.page.views import Views
 from canary.outputs.region_matrix import REGIONS_SHOWN, RegionCell, region_matrix
 from canary.outputs.status.agent_status import AgentFacts, AgentStatus, agent_status
-from canary.outputs.status.fleet_status import FleetAgent, fleet_status
+from canary.outputs.status.fleet_status import FleetAgent
 from tests.fleet.agents import FAR, HOME, REGIONS, Agents, all_send, simulate_agents
 from tests.outputs.page.views_rig import page
 from tests.support.simulated import Simulation
@@ -36,7 +35,8 @@ def statuses() -> list[AgentStatus]:
             agents.start(all_send(), region)
         await trio.sleep(8)
 
-    return [status_of(agent) for agent in simulate_agents(all_send(), timeline)]
+    agents = simulate_agents(all_send(), timeline)
+    return [replace(status_of(agent), id=region) for agent, region in zip(agents, REGIONS, strict=True)]
 
 
 def test_each_pair_of_regions_has_its_own_latency_and_error():
@@ -56,12 +56,6 @@ def test_the_board_has_the_results_of_the_agents_that_answer(tmp_path):
         table = html.partition("Between regions")[2].partition("</table>")[0]
         assert (table.count("100%"), table.count("not measured")) == (measured, 4 - measured)
         assert "±40 ms" in table
-
-
-def test_an_older_peer_adds_its_share():
-    home, far = statuses()
-    fleet = fleet_status(home, [FleetAgent("http://far:9464", replace(far, region_pairs=()))])
-    assert fleet_regions(fleet, HOME).cells[HOME, FAR] == RegionCell(HOME, FAR, 1, "")
 
 
 def test_a_large_matrix_keeps_the_worst_results():

@@ -22,6 +22,7 @@ FAILING = status_of(*attached(), *heard(1, Live.MISSED), OPENED)
 def peer(region, status=HEALTHY, problem="", **changes):
     pairs = tuple(replace(pair, receiver_region=region) for pair in status.pairs)
     moved = replace(status, regions=(region,), pairs=pairs, **changes)
+    moved = replace(moved, id=changes.get("id", moved.place))
     return FleetAgent(f"http://{region}:9464", moved, problem)
 
 

@@ -65,7 +65,7 @@ async def test_agents_are_asked_independently_and_listed_in_the_given_order(serv
         "Connection refused",
         "no answer within 1 s",
         "the answer is not that of an agent",
-        "HTTP 404; only an agent of this version or a later one has /api/status",
+        "HTTP 404; no agent has this address. Check its port and its path",
         "a password is required; put it into ~/.netrc",
         *["this is not a URL"] * 4,
     ]

@@ -56,9 +56,8 @@ def test_a_broken_shard_comes_first():
     assert [row.shard for row in fleet_status(own, [peer("eu")]).rows] == ["us-east", "asia"]
 
 
-@pytest.mark.parametrize("differs", [{"id": "other"}, {"only_shards": ("down",)}])
-def test_agents_of_one_host_and_one_region_are_told_apart(differs):
-    other = FleetAgent("http://me:9465", replace(FAILING, **differs))
+def test_agents_of_one_host_and_one_region_are_told_apart():
+    other = FleetAgent("http://me:9465", replace(FAILING, id="other"))
     assert fleet_status(HEALTHY, [other]).state == "page"
 
 

@@ -2,7 +2,7 @@
 
 An incident begins as failing. Nothing follows its resolution: a further failure is a new incident.
 
-Journals, JSON and the peers of released versions store a phase in three fields: `has_paused`, `recovering`
+Journals, JSON and peers store a phase in three fields: `has_paused`, `recovering`
 and `resolved_wall`. `phase_of` reads them, and `_in_phase` always writes all three.
 """
 

@@ -1,4 +1,4 @@
-"""Writes and reads the record of a message, in the form that journals and the peers of all versions have."""
+"""Writes and reads the record of a message, which the journal stores and the peers read."""
 
 from math import inf
 
@@ -61,9 +61,7 @@ def after_message(
     if incident.recovering is None:
         return replace(sent, state=_with_earlier_pages(abridged(incident), before.state))
     state = before.state or abridged(incident)
-    return replace(
-        sent, state=state, has_recovered=True, recovering_since_wall=incident.recovering.since_wall
-    )
+    return replace(sent, state=state, recovering_since_wall=incident.recovering.since_wall)
 
 
 def _with_earlier_pages(state: Incident, before: Incident | None) -> Incident:

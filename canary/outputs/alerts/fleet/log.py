@@ -2,8 +2,8 @@
 
 It has what one address has last accepted about each failure, from which agent, and under which key.
 Each agent lists its log in its status, and takes newer records from the logs of its peers. Only an accepted
-message is listed. So a peer that dies, cannot reach the address, has other destinations or runs an earlier
-version takes no message away.
+message is listed. So a peer that dies, cannot reach the address or has other destinations takes no message
+away.
 """
 
 from collections.abc import Collection, Iterator
@@ -39,38 +39,26 @@ class NotificationLog:
     """
 
     def __init__(self, link: FleetLink, receiver: Receiver, address: Secret, cursor: str) -> None:
-        self._answers, self._receiver, self._address, self._cursor = link.answers, receiver, address, cursor
-        self._memory, self._name = receiver.around.memory, receiver.destination.name
-        self.last = self._memory.messages.setdefault(cursor, {})
-        self.open_keys = self._memory.open_keys.setdefault(cursor, {})
+        self._answers, self._receiver, self._address = link.answers, receiver, address
+        self._name = receiver.destination.name
+        self.last = receiver.around.memory.messages.setdefault(cursor, {})
+        self.open_keys = receiver.around.memory.open_keys.setdefault(cursor, {})
         self.open: set[str] = set()
         """The subjects that have not ended for this agent."""
         self.marked = ""
         """The subject about which this agent is about to send."""
         link.message_sources.append(self._listed_messages)
         link.alert_sources.append(self._listed_alerts)
-        self._take_over_keys()
 
     def resume(self, notice: Notification) -> None:
-        """Continue a failure that an earlier run has sent.
-
-        The oldest versions have stored no record of it.
-        """
-        self.open.add(notice.subject)
-        if notice.subject not in self.last:
-            sent_wall = self._memory.subjects[notice.subject].sent_wall.get(self._cursor, notice.at_wall)
-            self.last[notice.subject] = after_message(None, notice, "opened", notice.incident, sent_wall)
-            self._take_over_keys()
-
-    def _take_over_keys(self) -> None:
-        # Earlier versions have stored the keys apart from the log, and none that follows from the thread.
-        for name, subject in self._memory.subjects.items():
-            for stored in (subject.replaced_keys, subject.keys):
-                self.note_key(name, stored.pop(self._name, ""))
-        for name, last in self.last.items():
-            if self._receiver.needs(self._address).keys and not last.key and not last.is_over:
-                keys = self.open_keys.setdefault(name, [alert_key(last.thread.name)])
-                self.last[name] = replace(last, key=keys[-1])
+        """Continue a failure that an earlier run has sent, also if the journal has lost the record of it."""
+        subject = notice.subject
+        self.open.add(subject)
+        if (last := self.last.get(subject)) is None:
+            last = after_message(None, notice, "opened", notice.incident, notice.at_wall)
+        if self._receiver.needs(self._address).keys and not last.key and not last.is_over:
+            last = replace(last, key=self.open_keys.setdefault(subject, [alert_key(last.thread.name)])[-1])
+        self.last[subject] = last
 
     def record(self, subject: str, message: LastMessage) -> None:
         if self.last.get(subject) == message:
@@ -115,7 +103,7 @@ class NotificationLog:
             if keys and subject in self.open:
                 name, last = f"{self._answers.own_id}/{subject}", self.last.get(subject)
                 since_wall = last.sent_wall if last else self._answers.wall()
-                yield AlertStatus(name, self._name, subject, keys[-1], since_wall, is_final=True)
+                yield AlertStatus(name, self._name, subject, keys[-1], since_wall)
 
     # --- keys ---
 

@@ -63,7 +63,7 @@ class FleetMaintenance:
         return {name: window for name, window in windows.items() if window != self.stored.get(name)}
 
     def _is_withdrawn(self, copy: MaintenanceWindow) -> bool:
-        # A released version lists no ends, and a reload may remove a window that recurs.
+        # A reload may remove a window that recurs, and no end is listed then.
         for peer in self._answers.peers:
             if (status := peer.status) and peer.answers and _name_of(peer) == copy.peer:
                 is_current = peer.asked_at > self._known_at.get(copy.id, inf)
