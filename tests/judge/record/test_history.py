@@ -34,11 +34,11 @@ def trial(number: int, aspect: Aspect, failed: Kind | None, labels: Labels = HER
 
 def test_each_change_of_a_heartbeat_comes_with_its_previous_record():
     past = TrialHistory()
-    _, before, after = past.outcome(outcome(1, Live.EXPECTED))
+    _, before, after = past.add(outcome(1, Live.EXPECTED))
     assert (before, after.over, after.shows(Kind.UNDELIVERED)) == (None, False, None)
-    _, before, overdue = past.outcome(outcome(1, Live.OVERDUE))
+    _, before, overdue = past.add(outcome(1, Live.OVERDUE))
     assert (before, overdue.over, overdue.shows(Kind.UNDELIVERED)) == (after, False, True)
-    aspect, before, arrived = past.outcome(outcome(1, Live.ARRIVED))
+    aspect, before, arrived = past.add(outcome(1, Live.ARRIVED))
     assert (aspect, before) == (Aspect.LIVE, overdue)
     assert (arrived.over, arrived.shows(Kind.UNDELIVERED)) == (True, False)
     assert list(past.of(Aspect.LIVE)) == [arrived]
@@ -47,10 +47,10 @@ def test_each_change_of_a_heartbeat_comes_with_its_previous_record():
 @pytest.mark.parametrize("first", [True, False], ids=["fault first", "arrival first"])
 def test_the_fault_of_an_arrival_is_added_to_the_record_of_its_heartbeat(first: bool):
     past = TrialHistory()
-    past.outcome(outcome(1, Live.EXPECTED))
+    past.add(outcome(1, Live.EXPECTED))
     events = [
-        lambda: past.trial(trial(1, Aspect.ARRIVAL, Kind.CORRUPTED, THERE)),
-        lambda: past.outcome(outcome(1, Live.ARRIVED)),
+        lambda: past.add(trial(1, Aspect.ARRIVAL, Kind.CORRUPTED, THERE)),
+        lambda: past.add(outcome(1, Live.ARRIVED)),
     ]
     for add in events if first else reversed(events):
         add()
@@ -62,8 +62,8 @@ def test_the_fault_of_an_arrival_is_added_to_the_record_of_its_heartbeat(first: 
 
 def test_a_heartbeat_that_did_not_arrive_is_no_evidence_about_late_arrivals():
     past = TrialHistory()
-    _, _, missed = past.outcome(outcome(1, Live.MISSED))
-    _, _, excused = past.outcome(outcome(2, Live.EXCUSED))
+    _, _, missed = past.add(outcome(1, Live.MISSED))
+    _, _, excused = past.add(outcome(2, Live.EXCUSED))
     assert missed.shows(Kind.LATE) is excused.shows(Kind.LATE) is None
     assert (missed.shows(Kind.UNMEASURED), excused.shows(Kind.UNMEASURED)) == (False, True)
     assert excused.shows(Kind.UNDELIVERED) is None
@@ -71,19 +71,19 @@ def test_a_heartbeat_that_did_not_arrive_is_no_evidence_about_late_arrivals():
 
 def test_a_lookup_that_is_stale_and_then_lost_has_one_record():
     past = TrialHistory()
-    _, _, stale = past.trial(trial(1, Aspect.LOOK, Kind.STALE))
+    _, _, stale = past.add(trial(1, Aspect.LOOK, Kind.STALE))
     assert (stale.shows(Kind.STALE), stale.shows(Kind.LOST)) == (True, None)
-    _, before, lost = past.trial(trial(1, Aspect.LOOK, Kind.LOST, reason="not there"))
+    _, before, lost = past.add(trial(1, Aspect.LOOK, Kind.LOST, reason="not there"))
     assert (before, lost.failed[Kind.LOST]) == (stale, "not there")
     assert lost.shows(Kind.STALE) is lost.shows(Kind.LOST) is True
-    _, before, fresh = past.trial(trial(1, Aspect.LOOK, None))  # of the other oracle
+    _, before, fresh = past.add(trial(1, Aspect.LOOK, None))  # of the other oracle
     assert (before, fresh.shows(Kind.LOST)) == (None, False)
 
 
 def test_each_send_has_a_record_of_its_own():
     past = TrialHistory()
     for _ in range(2):
-        _, before, refused = past.trial(trial(1, Aspect.SEND, Kind.REJECTED, reason="403"))
+        _, before, refused = past.add(trial(1, Aspect.SEND, Kind.REJECTED, reason="403"))
         assert (before, refused.failed) == (None, {Kind.REJECTED: "403"})
     assert len(list(past.of(Aspect.SEND))) == 2
 
@@ -91,10 +91,10 @@ def test_each_send_has_a_record_of_its_own():
 def test_the_oldest_records_are_dropped_once_they_are_final():
     memory = TrialHistory(kept=3)
     for number in range(6):
-        memory.outcome(outcome(number, Live.EXPECTED))
+        memory.add(outcome(number, Live.EXPECTED))
     assert len(list(memory.of(Aspect.LIVE))) == 6
     for number in range(6):
-        memory.outcome(outcome(number, Live.ARRIVED))
+        memory.add(outcome(number, Live.ARRIVED))
     kept: list[TrialRecord] = list(memory.of(Aspect.LIVE))
     assert [tried.due_at for tried in kept] == [3.0, 4.0, 5.0]
 
@@ -116,9 +116,9 @@ def test_postponed_events_give_the_same_records():
             if number < postponed:
                 past.postpone(event)
             elif isinstance(event, Outcome):
-                past.outcome(event)
+                past.add(event)
             else:
-                past.trial(event)
+                past.add(event)
         arrived, missed = past.of(Aspect.LIVE)
         assert (arrived.live, arrived.failed, arrived.labels) == (Live.ARRIVED, {Kind.CORRUPTED: ""}, HERE)
         assert (missed.live, missed.failed, missed.labels) == (Live.MISSED, {}, HERE)
@@ -129,6 +129,6 @@ def test_postponed_events_give_the_same_records():
 def test_recent_records_are_returned_in_order():
     memory = TrialHistory()
     for number in range(100):
-        memory.outcome(outcome(number, Live.ARRIVED))
+        memory.add(outcome(number, Live.ARRIVED))
     assert [one.due_at for one in memory.since(Aspect.LIVE, 97.0)] == [97.0, 98.0, 99.0]
     assert memory.since(Aspect.SEND, 0.0) == []
