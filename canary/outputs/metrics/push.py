@@ -68,6 +68,8 @@ class OtlpMetricExporter(MetricExporter):
         """One message for each OTEL_* variable that is ignored."""
         self.reason = ""
         """Why the collector did not accept everything in the last push, or an empty string."""
+        self.warning = ""
+        """The last warning that came with an accepted push."""
         self._transport = transport
 
     def export(
@@ -86,6 +88,7 @@ class OtlpMetricExporter(MetricExporter):
             points = sum(len(metric.data.data_points) for metric in metrics)
             refused += points if answer.outcome is ExportOutcome.REFUSED else answer.rejected
             reason = answer.reason or reason
+            self.warning = answer.warning or self.warning
 
         (resource,) = metrics_data.resource_metrics
         (scope,) = resource.scope_metrics
@@ -128,10 +131,10 @@ async def keep_pushing(
         started_wall: when the counters were zero, if that is not now.
     """
     zero_wall = clock() if started_wall is None else started_wall
-    thread, is_taken = trio.CapacityLimiter(1), True
+    thread, is_taken, has_warned = trio.CapacityLimiter(1), True, False
 
     async def push() -> None:
-        nonlocal is_taken
+        nonlocal is_taken, has_warned
         data = metrics_data(collect(), resource, zero_wall, clock(), constant)
         result = await trio.to_thread.run_sync(exporter.export, data, limiter=thread, abandon_on_cancel=True)
         taken, is_taken = is_taken, result is MetricExportResult.SUCCESS
@@ -143,6 +146,9 @@ async def keep_pushing(
             )
         elif is_taken and not taken:
             say("metrics: the collector accepts them again")
+        if isinstance(exporter, OtlpMetricExporter) and exporter.warning and not has_warned:
+            has_warned = True
+            say(f"metrics: the collector accepts them, with a warning: {exporter.warning}")
 
     for line in exporter.ignored if isinstance(exporter, OtlpMetricExporter) else ():
         say(f"metrics: {line}")

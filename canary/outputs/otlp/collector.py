@@ -96,6 +96,8 @@ class ExportAnswer:
     """Spans or data points that the collector rejected while it accepted the others (`partial_success`)."""
     retry_after_s: float = 0.0
     """How long the collector asks to wait before the next request. The sender limits it."""
+    warning: str = ""
+    """What the operator should read, although everything was accepted."""
 
 
 class OtlpTransport(Protocol):
@@ -296,14 +298,14 @@ class HttpTransport:
                 wait_s = retry_after_s(response.headers.get("retry-after", ""))
                 return ExportAnswer(ExportOutcome.UNAVAILABLE, said, retry_after_s=wait_s)
             return ExportAnswer(ExportOutcome.REFUSED, said)
-        reply = _reply(self._response, media_type, content) if response.is_success else None
+        said += f" with {quoted(media_type)}" if media_type else " without a media type"
+        said += " is not the answer of an OTLP receiver"
+        usual_port = f"OTLP over HTTP has port {PORTS['http/protobuf']} by default"
+        if not response.is_success or content.lstrip().startswith(b"<"):  # a redirect, or a web page
+            return ExportAnswer(ExportOutcome.UNAVAILABLE, f"{said}; is the port wrong? {usual_port}")
+        reply = _reply(self._response, media_type, content)
         if reply is None:
-            what = f"with {quoted(media_type)}" if media_type else "without a media type"
-            return ExportAnswer(
-                ExportOutcome.UNAVAILABLE,
-                f"{said} {what} is not the answer of an OTLP receiver; is the port wrong? "
-                f"OTLP over HTTP has port {PORTS['http/protobuf']} by default",
-            )
+            return ExportAnswer(warning=f"{said}; if nothing appears there, check the address. {usual_port}")
         return _accepted(reply, self.settings)
 
 
@@ -485,16 +487,17 @@ def _parse(kind: type[M], content: bytes) -> M | None:
 
 
 def _reply(kind: type[M], media_type: str, content: bytes) -> M | None:
-    """Return the message in the body of a successful answer, or None if another server has answered.
+    """Return the message in the body of a successful answer, or None if it has none of OTLP.
 
     Receivers keep to the specification only in part: VictoriaTraces and Prometheus send no body and no type.
     """
     if not content or media_type.endswith("protobuf"):
         return _parse(kind, content)
     try:
-        return json_format.Parse(content, kind()) if content.startswith(b"{") else None
+        reply = json_format.Parse(content, kind(), ignore_unknown_fields=True)
     except (json_format.ParseError, UnicodeError):
         return None
+    return reply if reply.ListFields() or content.strip() == b"{}" else None
 
 
 def _accepted(reply: Any, settings: OtlpSettings) -> ExportAnswer:
@@ -502,10 +505,10 @@ def _accepted(reply: Any, settings: OtlpSettings) -> ExportAnswer:
     # partial success response".
     partial = reply.partial_success
     rejected = partial.rejected_spans if hasattr(partial, "rejected_spans") else partial.rejected_data_points
-    return ExportAnswer(
-        reason=f"partial success{_quoted(partial.error_message, settings)}" if rejected > 0 else "",
-        rejected=max(0, rejected),
-    )
+    message = _quoted(partial.error_message, settings)
+    if rejected > 0:
+        return ExportAnswer(reason=f"partial success{message}", rejected=rejected)
+    return ExportAnswer(warning=message.removeprefix(": "))
 
 
 def _quoted(text: str, settings: OtlpSettings) -> str:

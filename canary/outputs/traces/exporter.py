@@ -182,6 +182,7 @@ class Exporter:
     _asked_at: float = -PROBE_EVERY_S
     """When the last request was sent, on the monotonic clock."""
     _refusals: _RefusedSpans = field(default_factory=_RefusedSpans)
+    _has_warned: bool = False
     _reported_bugs: set[str] = field(default_factory=set)
     _deploys: Deploys = field(default_factory=Deploys)
     _examples: ExampleSpans = field(init=False)
@@ -305,6 +306,9 @@ class Exporter:
             if refused:
                 self._refusals.spans += refused
                 self._refusals.reason = answer.reason
+            if answer.warning and not self._has_warned:
+                self._has_warned = True
+                self.say(f"the collector accepts traces, with a warning: {answer.warning}")
 
         answer = deliver(batch.waiting, self._send, settled, _size)
         # An unsent batch is read again, because the journal may delete its rows meanwhile and then counts

@@ -101,8 +101,6 @@ def test_a_web_page_is_not_taken_for_success():
         (200, "application/protobuf", b"\n\0", ACCEPTED),
         (202, "application/json", b"{}", ACCEPTED),
         (200, "application/json", b'{"partialSuccess": {}}', ACCEPTED),
-        (200, "application/json", b'{"status": "Server available"}', UNAVAILABLE),
-        (200, "application/json", b"{\xff", UNAVAILABLE),
         (200, "", b"<html>", UNAVAILABLE),
         (302, "", b"", UNAVAILABLE),
     ],
@@ -111,6 +109,28 @@ def test_a_success_may_have_no_body_or_any_encoding_of_otlp(signal, status, medi
     with http_collector(lambda _: (status, media_type, body)) as (url, _):
         answer = open_transport(signal, url, "http/protobuf").send(ExportMetricsServiceRequest())
     assert answer.outcome is outcome
+
+
+@pytest.mark.parametrize("body", [b'{"id": "7", "status": "queued"}', b"OK", b"[]", b"null", b"1", b"{\xff"])
+def test_another_answer_of_a_store_is_a_success_with_a_warning(body):
+    answer = answer_to_metrics("application/json", body)
+    assert (answer.outcome, answer.reason) == (ACCEPTED, "")
+    assert "if nothing appears there, check the address" in answer.warning
+
+
+def test_unknown_fields_do_not_hide_a_partial_success():
+    body = b'{"id": "7", "partialSuccess": {"rejectedDataPoints": 2}}'
+    assert answer_to_metrics("application/json", body).rejected == 2
+
+
+def test_a_partial_success_that_rejects_nothing_is_a_warning():
+    body = b'{"partialSuccess": {"errorMessage": "quota at 90%"}}'
+    assert answer_to_metrics("application/json", body) == ExportAnswer(warning='"quota at 90%"')
+
+
+def answer_to_metrics(media_type, body):
+    with http_collector(lambda _: (200, media_type, body)) as (url, _):
+        return open_transport("metrics", url, "http/protobuf").send(ExportMetricsServiceRequest())
 
 
 def test_the_port_of_the_other_protocol_is_named_as_the_cause():

@@ -430,6 +430,14 @@ def test_an_idle_exporter_asks_the_collector_rarely(journal):
     assert len(collector.requests) == 1
 
 
+def test_a_store_with_an_answer_of_its_own_gets_each_span_once_and_causes_one_warning(journal):
+    journal.append([failed(heartbeat(seq)) for seq in range(4)])
+    with Collector(page=b"OK") as collector:
+        assert drain(journal, collector, 1.0).count("accepts traces, with a warning") == 1
+        assert drain(journal, collector, 1.0) == ""
+    assert journal.dropped() == {}
+
+
 def test_refused_spans_are_reported_at_once_and_then_together(journal):
     told = []
     stop = Unhurried(
