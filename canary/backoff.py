@@ -1,7 +1,8 @@
-"""Computes how long to wait before the next attempt to reach a chat, a collector or a alert destination."""
+"""Computes how long to wait before the next attempt to reach a chat, a collector or an alert destination."""
 
 import re
 import time
+from datetime import UTC
 from email.utils import parsedate_to_datetime
 from random import Random
 
@@ -30,7 +31,9 @@ def retry_after_s(text: str) -> float:
     if text.isdecimal():
         return float(text)
     try:
-        return max(0.0, parsedate_to_datetime(text).timestamp() - time.time())
+        date = parsedate_to_datetime(text)
+        # The form of asctime names no zone, and is in UTC (RFC 9110, section 5.6.7).
+        return max(0.0, date.replace(tzinfo=date.tzinfo or UTC).timestamp() - time.time())
     except (ValueError, OverflowError):
         return 0.0
 

@@ -19,6 +19,7 @@ def test_the_pause_doubles_up_to_its_limit_and_varies_by_half(failures, most_s):
         ("120", 120.0),
         ("0", 0.0),
         ("Sat, 01 Jan 2022 00:02:00 GMT", 120.0),
+        ("Sat Jan  1 00:02:00 2022", 120.0),
         ("Fri, 31 Dec 2021 23:58:00 GMT", 0.0),
         ("-5", 0.0),
         ("soon", 0.0),

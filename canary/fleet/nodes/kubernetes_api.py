@@ -13,6 +13,7 @@ import ssl
 from base64 import urlsafe_b64decode
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
+from math import inf
 from pathlib import Path
 from typing import TypeVar, cast
 
@@ -21,6 +22,7 @@ import msgspec
 import trio
 from msgspec import Raw, Struct
 
+from canary.backoff import retry_after_s
 from canary.drivers.network import AGENT, DIAL_S, Sockets
 from canary.drivers.text import clean_text, error_text
 from canary.fleet.nodes.node_list import SourceFailed
@@ -34,6 +36,9 @@ WATCH_S = 60
 
 BYTES_MAX = 16 * 2**20
 """The limit of a list, and of one event. A pod takes about 400 bytes."""
+
+PAUSE_MAX_S = 30.0
+"""The longest pause that the API server can ask for with `Retry-After`."""
 
 MESSAGE_CHARS_MAX = 200
 
@@ -99,12 +104,14 @@ class _ApiStatus(Struct):
 class SliceApi:
     """The EndpointSlices of `service`, which is `NAMESPACE/SERVICE`, or a Service in the pod's namespace.
 
-    Each request reads the token again, because the kubelet replaces it. No request uses a proxy.
+    Each request reads the token again, because the kubelet replaces it. No request uses a proxy. During
+    a pause that the server has asked for, each call fails without a request.
     """
 
     def __init__(self, service: str) -> None:
         self._service = service
         self._namespace, _, self._name = service.rpartition("/")
+        self._paused_until = -inf
 
     @property
     def prefers_ipv6(self) -> bool:
@@ -185,10 +192,14 @@ class SliceApi:
             "Accept-Encoding": "identity",
             "User-Agent": AGENT,
         }
+        if trio.current_time() < self._paused_until:
+            raise self._failure("it has asked for a pause")
         try:
             async with Sockets(self._tls()).transport() as transport:
                 request = httpx.Request("GET", url, params=query, headers=headers)
                 async with aclosing(await transport.handle_async_request(request)) as response:
+                    pause_s = min(retry_after_s(response.headers.get("retry-after", "")), PAUSE_MAX_S)
+                    self._paused_until = trio.current_time() + pause_s
                     yield response
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             raise self._failure(error_text(error)) from error

@@ -40,6 +40,7 @@ class ApiServer:
         self.statuses = {"list": 200, "watch": 200}
         self.list_body: bytes | None = None
         """Replaces the answer to a list."""
+        self.retry_after = b"0"
         self.asked: list[tuple[str, dict[str, str]]] = []
         """The path and the query of each request."""
         self.watches: list[trio.SSLStream] = []
@@ -89,4 +90,5 @@ class ApiServer:
         if status != 200:
             answer = {"kind": "Status", "code": status, "message": "not\nnow"}
         body = self.list_body or json.dumps(answer).encode()
-        await stream.send_all(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%b" % (status, len(body), body))
+        head = b"HTTP/1.1 %d X\r\nRetry-After: %b\r\n" % (status, self.retry_after)
+        await stream.send_all(head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body))

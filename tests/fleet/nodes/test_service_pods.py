@@ -217,3 +217,16 @@ async def test_outside_a_pod_or_without_a_token_the_error_has_the_remedy(api, po
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
     with pytest.raises(WrongSetup, match="works only in a pod"):
         await pods.check_settings()
+
+
+async def test_no_request_is_made_during_a_pause_that_the_server_asks_for(api, pods, mock_clock):
+    api.statuses["list"], api.retry_after = 429, b"8"
+    with pytest.raises(SourceFailed, match="HTTP 429"):
+        await pods.ask()
+    api.statuses["list"] = 200
+    mock_clock.jump(7)
+    with pytest.raises(SourceFailed, match="has asked for a pause"):
+        await pods.ask()
+    assert len(api.asked) == 1
+    mock_clock.jump(1)
+    assert await pods.ask() == {"10.0.0.1": "chat-a"}
