@@ -149,7 +149,8 @@ def failure_text(
     answer = masked(answer, values, private)
     words = words_of(answer) if status or is_complaint(answer) else answer
     if status:
-        words = f"HTTP {status} " + re.sub(r"\A\d+ ", "", words)  # one code is enough
+        words = re.sub(r"\A\d+ (?!bytes of )", "", words)  # one code is enough
+        words = f"HTTP {status}{',' if words[:1].isdigit() else ''} {words}"
     words, whole = _quoted(words, values, private, PART_CHARS_MAX), clean_text(answer, PART_CHARS_MAX)
     text = f"step `{step.name}` {masked(problem, values, private)}{': ' if words else ''}{words}"
     remedy = remedy_for(words, step.name)

@@ -116,3 +116,8 @@ def test_the_author_of_a_description_sees_the_request_without_its_secret(caplog,
     step = DescribedStep("send", method="POST", url="/m", body=body)
     text = failure_text(step, "failed", "", {"user": "ann", "secret": "sesame", "text": "hi"}, ["secret"])
     assert text.split("; ")[1] == ("sent POST /m ann *** {text}" if body else "sent POST /m")
+
+
+def test_a_web_page_with_a_success_is_described_by_its_size():
+    text = http_failure_text(DescribedStep("send"), "has no id", 200, b"<html>hello</html>", {}, [])
+    assert "HTTP 200, 18 bytes of markup" in text
