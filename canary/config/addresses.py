@@ -18,6 +18,8 @@ INVISIBLE = "[\u00ad\u034f\u180b-\u180e\u200b-\u200f\u2060-\u2064\ufe00-\ufe0f\u
 Python leaves them out when it encodes the name, and HTTP clients reject them.
 """
 
+INTERNAL_SUFFIXES = (".internal", ".local", ".localhost", ".svc", ".lan", ".arpa")
+
 
 class ListenAddress(NamedTuple):
     """The host and the port on which a server listens.
@@ -81,6 +83,22 @@ def _is_label(label: str) -> bool:
 def is_loopback(host: str) -> bool:
     """Return True if a host name or an IP address stands for this machine alone. No DNS lookup is made."""
     try:
-        return ip_address(host).is_loopback
+        address = ip_address(host)
     except ValueError:
-        return "localhost" in host.lower().split(".")
+        name = host.lower().removesuffix(".")
+        return name == "localhost" or name.endswith(".localhost")
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
+
+
+def is_address(host: str) -> bool:
+    """Return True if this is an IP address without brackets."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def is_public_name(host: str) -> bool:
+    """Return True if this name, in lower case, could be registered in the public DNS."""
+    return "." in host and not host.endswith(INTERNAL_SUFFIXES) and not is_address(host)

@@ -22,6 +22,7 @@ import trio
 
 import canary as package
 from canary.config import Shard
+from canary.config.addresses import is_loopback
 from canary.config.proxies import FROM_ENVIRONMENT, Proxy, UnusableProxy, parse_proxy, proxy_from_environment
 from canary.config.table import is_url
 from canary.drivers import AttachError, Unreachable, WrongProtocol
@@ -302,13 +303,7 @@ def address_of(url: str, ports: Mapping[str, int] = PORTS) -> tuple[str, int]:
 def is_confidential(url: str) -> bool:
     """Return True if no other machine can read what is sent to `url`: it uses TLS, or stays on this one."""
     parts = urlsplit(url)
-    host = parts.hostname or ""
-    if parts.scheme in ("https", "wss", "xmpps") or host == "localhost" or host.endswith(".localhost"):
-        return True
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return False
+    return parts.scheme in ("https", "wss", "xmpps") or is_loopback(parts.hostname or "")
 
 
 async def through_first(doors: Sequence[Canary], act: Callable[[Canary], Awaitable[None]]) -> None:

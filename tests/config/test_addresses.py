@@ -3,7 +3,7 @@
 import pytest
 
 from canary.config import listen_address
-from canary.config.addresses import is_host
+from canary.config.addresses import is_host, is_loopback
 
 
 @pytest.mark.parametrize(
@@ -76,3 +76,13 @@ def test_a_host_is_an_address_or_a_name_in_any_language(name):
 )
 def test_a_name_that_no_http_client_accepts_is_no_host(name):
     assert not is_host(name)
+
+
+@pytest.mark.parametrize("host", ["localhost", "LOCALHOST.", "a.localhost", "127.0.0.9", "::ffff:127.0.0.1"])
+def test_these_hosts_are_this_machine(host):
+    assert is_loopback(host)
+
+
+@pytest.mark.parametrize("host", ["chat.localhost.example.com", "localhost.example.com", "10.0.0.1", ""])
+def test_these_hosts_may_be_another_machine(host):
+    assert not is_loopback(host)

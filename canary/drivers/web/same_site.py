@@ -4,18 +4,16 @@ Chromium keeps only those with `SameSite=None; Secure`, and treats a cookie with
 """
 
 from functools import cache
-from ipaddress import ip_address
 
 import httpx
 from publicsuffixlist import PublicSuffixList
 
+from canary.config.addresses import is_address, is_loopback, is_public_name
 from canary.drivers.net.tls import warn_once
 from canary.drivers.text import clean_text
 from canary.drivers.web.cors import CrossOrigin
 
 NAME_CHARS = 40
-
-INTERNAL_SUFFIXES = (".internal", ".local", ".localhost", ".svc", ".lan", ".arpa")
 
 
 def without_refused_cookies(
@@ -49,7 +47,7 @@ def _allows_other_sites(cookie: str) -> bool:
 
 
 def _site(url: httpx.URL) -> tuple[str, str]:
-    domain = None if _is_address(url.host) else _public_suffixes().privatesuffix(url.host)
+    domain = None if is_address(url.host) else _public_suffixes().privatesuffix(url.host)
     return url.scheme, domain or url.host
 
 
@@ -60,21 +58,8 @@ def _public_suffixes() -> PublicSuffixList:
 
 def _are_for_users(*urls: httpx.URL) -> bool:
     """Return True if all are public addresses, or all are on this machine."""
-    return all(map(_is_public, urls)) or all(_is_loopback(url.host) for url in urls)
+    return all(map(_is_public, urls)) or all(is_loopback(url.host) for url in urls)
 
 
 def _is_public(url: httpx.URL) -> bool:
-    is_internal = "." not in url.host or url.host.endswith(INTERNAL_SUFFIXES) or _is_address(url.host)
-    return url.scheme == "https" and not is_internal
-
-
-def _is_loopback(host: str) -> bool:
-    return ip_address(host).is_loopback if _is_address(host) else host == "localhost"
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return url.scheme == "https" and is_public_name(url.host)
