@@ -78,6 +78,8 @@ class ReceivedRequest(NamedTuple):
     """The names are in lower case. The values of a repeated header are joined with commas."""
     body: bytes
     """Empty if it is longer than `ServerLimits.kept_bytes`."""
+    local_address: str
+    """The IP address at which the request has arrived."""
 
 
 class ServerLimits(NamedTuple):
@@ -178,7 +180,7 @@ class HttpServer:
     async def _serve(self, stream: trio.SocketStream) -> None:
         """Answer the requests on one connection. The caller closes it."""
         try:
-            address = stream.socket.getpeername()[0]
+            address, local_address = stream.socket.getpeername()[0], stream.socket.getsockname()[0]
         except OSError:
             return  # the client has closed the connection
         if not self._make_room(address):
@@ -186,7 +188,7 @@ class HttpServer:
         with trio.CancelScope() as scope:
             self._open[scope] = address
             try:
-                await self._answer_requests(self._secured(stream), scope)
+                await self._answer_requests(self._secured(stream), local_address, scope)
             except trio.BrokenResourceError:
                 return  # the client has closed the connection
             finally:
@@ -220,7 +222,7 @@ class HttpServer:
         longest_idle.cancel()
         return True
 
-    async def _answer_requests(self, stream: PageStream, scope: trio.CancelScope) -> None:
+    async def _answer_requests(self, stream: PageStream, local_address: str, scope: trio.CancelScope) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_HEAD_BYTES_MAX)
         wait_s = REQUEST_S
         while True:
@@ -229,7 +231,7 @@ class HttpServer:
             self._waiting[scope] = None
             with trio.move_on_after(wait_s):
                 try:
-                    request = await _read_request(http, stream, self.limits)
+                    request = await _read_request(http, stream, local_address, self.limits)
                 except h11.RemoteProtocolError as error:
                     response = HttpResponse(error.error_status_hint, "text/plain", b"not a valid request\n")
             self._waiting.pop(scope, None)
@@ -282,7 +284,7 @@ def _origin_form(target: str) -> str:
 
 
 async def _read_request(
-    http: h11.Connection, stream: PageStream, limits: ServerLimits
+    http: h11.Connection, stream: PageStream, local_address: str, limits: ServerLimits
 ) -> ReceivedRequest | None:
     """Return the next request on a connection, or None if the client has closed it.
 
@@ -311,16 +313,16 @@ async def _read_request(
     if head is None:
         return None
     is_kept_whole = body_bytes == len(body)
-    return _request(head, bytes(body) if is_kept_whole else b"")
+    return _request(head, bytes(body) if is_kept_whole else b"", local_address)
 
 
-def _request(head: h11.Request, body: bytes) -> ReceivedRequest:
+def _request(head: h11.Request, body: bytes, local_address: str) -> ReceivedRequest:
     path, _, query = _origin_form(head.target.decode("latin-1")).partition("?")
     values: dict[str, list[str]] = {}
     for name, value in head.headers:
         values.setdefault(name.decode(), []).append(value.decode("latin-1"))
     headers = {name: ",".join(parts) for name, parts in values.items()}
-    return ReceivedRequest(head.method.decode(), path, query, headers, body)
+    return ReceivedRequest(head.method.decode(), path, query, headers, body, local_address)
 
 
 def _encode(http: h11.Connection, response: HttpResponse, is_head: bool) -> bytes:

@@ -46,6 +46,7 @@ from canary.outputs.status.agent_status import AgentFacts, AgentStatus, Coordina
 from canary.outputs.traces.sampling import is_sampled
 from canary.outputs.web.http_server import EndpointError, Page, serve_pages
 from canary.outputs.web.ports import AgentPorts
+from canary.outputs.web.rebinding import OwnNames
 from canary.outputs.web.web_config import WebAccess, WebConfigError
 from canary.probe_plan import ProbeGroup
 from canary.supervision import current_supervisor, keep_running
@@ -160,7 +161,9 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
                 peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
                 site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
                 nursery.start_soon(keep_running, PAGE_PART, site.run)
-                nursery.start_soon(serve_pages, listener, measuring.pages(), monitor.say, access, site.answer)
+                names = OwnNames(monitor.listen, monitor.external_url, monitor.peers)
+                pages = measuring.pages()
+                nursery.start_soon(serve_pages, listener, pages, monitor.say, access, site.answer, names)
             if monitor.push is not None:
                 nursery.start_soon(keep_running, PUSH_PART, _push, monitor, monitor.push, measuring)
             gc.callbacks.append(measuring.time_collection)

@@ -18,6 +18,7 @@ from canary.http.server import (
     bind_failure,
     listening_socket,
 )
+from canary.outputs.web.rebinding import OwnNames
 from canary.outputs.web.web_config import WebAccess
 
 STREAMS_MAX = 64
@@ -26,7 +27,11 @@ because all viewers behind a reverse proxy have the same one.
 """
 
 HEALTH_PAGES = ("/healthz", "/readyz")
-"""The pages that require no password."""
+"""The pages that require no password, and are served under any host name."""
+
+UNKNOWN_HOST = (
+    b"this agent does not have that host name; set [metrics] external_url to the URL that you use\n"
+)
 
 
 class EndpointError(UserError):
@@ -78,6 +83,7 @@ async def serve_pages(
     say: Callable[[str], None] = lambda _: None,
     access: WebAccess | None = None,
     site: Site | None = None,
+    names: OwnNames | None = None,
 ) -> None:
     """Serve HTTP requests on `listener` until cancelled.
 
@@ -89,17 +95,24 @@ async def serve_pages(
         access: the settings for TLS and passwords. By default, neither is required.
         site: an async function that gets the requests for all other paths, and returns the response, or None
             for status 404. By default, these paths get status 404.
+        names: the public host names that are served through loopback. By default, only the machine's own.
     """
-    await _PageServer(pages, say, access or WebAccess(), site).http.run(listener)
+    await _PageServer(pages, say, access or WebAccess(), site, names or OwnNames()).http.run(listener)
 
 
 class _PageServer:
     def __init__(
-        self, pages: dict[str, Page], say: Callable[[str], None], access: WebAccess, site: Site | None
+        self,
+        pages: dict[str, Page],
+        say: Callable[[str], None],
+        access: WebAccess,
+        site: Site | None,
+        names: OwnNames,
     ) -> None:
         self._pages = pages
         self._access = access
         self._site = site
+        self._names = names
         self.http = HttpServer(
             self._answer,
             say,
@@ -109,6 +122,8 @@ class _PageServer:
 
     async def _answer(self, request: ReceivedRequest) -> HttpResponse | HttpStream:
         path, authorization = request.path, request.headers.get("authorization", "")
+        if path not in HEALTH_PAGES and self._names.is_rebound(request):
+            return HttpResponse(403, "text/plain", UNKNOWN_HOST)
         if path not in HEALTH_PAGES and not await self._access.admits(authorization):
             challenge = (("www-authenticate", 'Basic realm="canary", charset="UTF-8"'),)
             return HttpResponse(401, "text/plain", b"a valid user and password are required\n", challenge)

@@ -21,6 +21,7 @@ from canary.http.server import (
     REQUEST_BODY_BYTES_MAX,
     REQUEST_S,
     RESPONSE_S,
+    ReceivedRequest,
 )
 from canary.outputs.web.http_server import (
     STREAMS_MAX,
@@ -30,17 +31,18 @@ from canary.outputs.web.http_server import (
     bind,
     serve_pages,
 )
+from canary.outputs.web.rebinding import OwnNames
 from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, USERS, written
 from tests.support.proving import HANG_S
 
 
 @asynccontextmanager
-async def served(pages, say=print, site=None, access=None):
+async def served(pages, say=print, site=None, access=None, names=None):
     listener = bind("127.0.0.1:0")
     host, port = listener.getsockname()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(serve_pages, listener, pages, say, access, site)
+        nursery.start_soon(serve_pages, listener, pages, say, access, site, names)
         async with httpx.AsyncClient(base_url=f"http://{host}:{port}", timeout=HANG_S) as client:
             yield client
         nursery.cancel_scope.cancel()
@@ -56,6 +58,32 @@ async def test_a_page_gets_the_accept_header():
         assert (answer.status_code, answer.text) == (200, "you take text/plain;version=0.0.4")
         assert abs(parsedate_to_datetime(answer.headers.pop("date")).timestamp() - time.time()) < HANG_S
         assert dict(answer.headers) == {"content-type": "text/plain", "content-length": "33"}
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [
+        ("rebound.example:9464", 403),
+        ("localhost.rebound.example", 403),
+        ("127.0.0.1.rebound.example", 403),
+        ("localhost:9464", 200),
+        ("[::ffff:127.0.0.1]:9464", 200),
+        ("canary.monitoring.svc:9464", 200),
+        ("Canary.example.com", 200),
+        ("eu.example.com:9464", 200),
+    ],
+)
+async def test_through_loopback_no_unknown_public_name_is_served(host, status):
+    names = OwnNames(":9464", "https://canary.example.com/eu", ["http://eu.example.com:9464"])
+    async with served({"/metrics": told, "/healthz": told}, names=names) as client:
+        assert (await client.get("/metrics", headers={"host": host})).status_code == status
+        assert (await client.get("/healthz", headers={"host": host})).status_code == 200
+
+
+@pytest.mark.parametrize(("external_url", "is_rebound"), [("", False), ("http://localhost:9464", True)])
+def test_at_another_address_any_name_is_served_unless_a_loopback_port_leads_there(external_url, is_rebound):
+    request = ReceivedRequest("GET", "/", "", {"host": "agent.example.com"}, b"", "10.0.0.7")
+    assert OwnNames(":9464", external_url).is_rebound(request) is is_rebound
 
 
 async def test_other_paths_and_methods_are_rejected_and_the_pages_listed():
