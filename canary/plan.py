@@ -501,6 +501,11 @@ def _in_lane(name: str, lane: int) -> str:
     return f"{name}-gate-{lane}"
 
 
+def configured_name(copy: Shard) -> str:
+    """Return the name in the operator's file of a shard that `gate_fleet` has made."""
+    return copy.name.rpartition("-gate-")[0]
+
+
 def _checked_shard(shard: Shard, config: Config, regions: tuple[str, ...]) -> Shard:
     lookers = [
         region.name

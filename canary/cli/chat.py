@@ -469,9 +469,14 @@ def _setting_lines(chat: Chat, driver: Capabilities, drafted: Sequence[DraftKey]
     for key, value in settings.items():
         if key in meanings:
             lines.append(f"# {meanings[key].partition('. ')[0].removesuffix('.')}.")
-        is_flag = key in FLAGS and key in driver.browser_keys and value in ("true", "false")
-        lines.append(f"{key} = {value if is_flag else _quoted(value)}")
+        is_flag = (key in FLAGS and key in driver.browser_keys) or key == "unnamed_nodes"
+        is_bare = (is_flag and value in ("true", "false")) or (key == "min_nodes" and _is_count(value))
+        lines.append(f"{key} = {value if is_bare else _quoted(value)}")
     return lines + [line for key in drafted if key.name not in settings for line in key_lines(key)]
+
+
+def _is_count(text: str) -> bool:
+    return re.fullmatch("0|[1-9][0-9]*", text) is not None
 
 
 def _key(name: str) -> str:

@@ -106,7 +106,7 @@ def check(**options: Any) -> None:
     \b
     canary check                            from every region, all shards
     canary check singapore --shard us-east  from one region, one shard
-    canary check https://chat.example.com --api-key abc --secret-env STREAM_SECRET
+    canary check https://chat.example.com --api-key abc --secret-env STREAM_SECRET --set min_nodes=2
     canary check --only text                only messages, in five seconds
     canary check --max-p95 300ms            fail also if messages arrive late
     canary check --watch                    repeat it, for example during a deploy

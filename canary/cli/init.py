@@ -43,7 +43,8 @@ def init(**options: Any) -> None:
     """Write a configuration for your own chat service.
 
     Give `canary init` the address at which clients reach your chat, or NAME=URL for each of its nodes. On a
-    terminal, it asks for any missing settings, and where to send alerts. In a script it asks nothing.
+    terminal, it asks for any missing settings, how many nodes are behind one address, and where to send
+    alerts. In a script it asks nothing; there, `--set min_nodes=1` declares a single node.
 
     `canary init` creates accounts and channels for test clients in your chat, and tries each function, such
     as edits and attachments. It writes the functions that work into the configuration, and says why it left

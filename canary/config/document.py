@@ -423,6 +423,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         users=table.count("users", 0, USERS_MAX) if table.has("users") else 0,
         address_per_node=_address_per_node(table),
         min_nodes=table.count("min_nodes", 0, NODES_MAX) if table.has("min_nodes") else 0,
+        unnamed_nodes=table.flag("unnamed_nodes", False),
         node_from=read_node_from(table, driver),
         sticky_cookies=read_sticky_cookies(table),
         source_addresses=read_source_addresses(table),

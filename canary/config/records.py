@@ -276,7 +276,12 @@ class Shard:
     name, also with a `proxy`."""
     min_nodes: int = 0
     """The least number of nodes behind the load balancer at `url`. If the test clients reach fewer,
-    `canary check` is inconclusive and an agent opens a ticket."""
+    `canary check` is inconclusive and an agent opens a ticket. Unless it is 1, the shard is healthy only
+    while messages cross between two nodes."""
+    unnamed_nodes: bool = False
+    """Set `true` if neither the chat nor its load balancer can name the nodes behind `url`. The shard can
+    then be healthy although delivery between nodes is not shown. It has no effect if the nodes are listed,
+    or sessions report their names."""
     send_from: tuple[str, ...] = ()
     """The regions whose test clients send heartbeats. The list must include the shard's `region`. `"all"`
     means all regions that watch the shard. Each further region sends as many heartbeats as the first. All

@@ -41,6 +41,8 @@ class NodeCoverage(Struct, frozen=True, gc=False):
     min_nodes: int
     untested: tuple[str, ...] = ()
     """The nodes that were met, and to or from which no heartbeat has crossed recently."""
+    lacks_crossing: bool = False
+    """True if a heartbeat must cross between two nodes of the shard, and none has."""
 
 
 class NodesReached(Struct, frozen=True, gc=False):
@@ -64,6 +66,9 @@ class NodesReached(Struct, frozen=True, gc=False):
     """Of the `known` nodes, so many have no test client now. Both are 0 if each has one."""
     is_list_outdated: bool = False
     """True while the Kubernetes API fails, so that `nodes` is its last list."""
+    has_crossed: bool | None = None
+    """Whether the latest heartbeats have crossed between two nodes behind the load balancer. None if they
+    need not: the shard lists its nodes, or declares that it has one or cannot name them."""
 
     @property
     def shortage(self) -> NodeCoverage | None:

@@ -38,7 +38,7 @@ from canary.fleet.placement.placements import Placements
 from canary.fleet.reserve import Reserve
 from canary.fleet.sender import ReportFact
 from canary.judge.batches import Deliveries, Expected, ignore
-from canary.judge.crossings import Crossings
+from canary.judge.crossings import Crossings, LatestCrossing
 from canary.judge.turns import STEP_S, check_limit_s
 from canary.plan import Plan
 from canary.supervision import keep_running
@@ -74,6 +74,12 @@ class CoverageCheck:
         for canary in plan.canaries:
             if not (canary.node and is_check_or_gate):
                 self._crossings.setdefault(canary.shard, Crossings())
+        self._latest_crossings = {
+            canary.shard: LatestCrossing(plan.config.heartbeat.of(canary.shard).period_s)
+            for canary in plan.canaries
+            if canary.is_balanced
+        }
+        """For each shard behind a load balancer."""
         self._first_heartbeat: dict[str, HeartbeatId] = {}
         """By shard, the first heartbeat that has arrived."""
         self._reported: dict[str, NodesReached] = {}
@@ -150,7 +156,7 @@ class CoverageCheck:
         return shard in self._states.with_configured_nodes and shard in self._states.with_own_senders
 
     def _state_of(self, shard: str) -> NodesReached:
-        return self._states.of(shard, self._crossings[shard])
+        return self._states.of(shard, self._crossings[shard], self._latest_crossings.get(shard))
 
     def _note_deliveries(self, batch: Deliveries) -> None:
         arrivals = batch.arrivals
@@ -166,6 +172,8 @@ class CoverageCheck:
             self._note_crossing(outcome.heartbeat, outcome.route, outcome.labels, outcome.at)
 
     def _note_crossing(self, heartbeat: HeartbeatId, route: Route, labels: Labels, at: float) -> None:
+        if latest := self._latest_crossings.get(labels.shard):
+            latest.note(heartbeat, labels, at)
         sender = self._configured_node.get(route.sender, labels.sender.node)
         receiver = self._configured_node.get(route.receiver, labels.receiver.node)
         # If the sender's node has no name, any receiver may be on that same node, and its delivery is no

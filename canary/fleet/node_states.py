@@ -20,7 +20,8 @@ from canary.events import NodesReached
 from canary.fleet.nodes import Following
 from canary.fleet.placement.placements import Placements, Vacancy
 from canary.fleet.reserve import Reserve
-from canary.judge.crossings import Crossings, recent_s
+from canary.judge.coverage import must_cross
+from canary.judge.crossings import Crossings, LatestCrossing, recent_s
 from canary.plan import Plan
 
 
@@ -46,8 +47,11 @@ class NodeStates:
         canaries = (*plan.canaries, *plan.remote_senders)
         self.with_configured_nodes = {canary.shard for canary in canaries if canary.node}
 
-    def of(self, name: str, crossings: Crossings) -> NodesReached:
-        """Return the present state of a shard. Its time is 0, so that two states can be compared."""
+    def of(self, name: str, crossings: Crossings, latest: LatestCrossing | None) -> NodesReached:
+        """Return the present state of a shard. Its time is 0, so that two states can be compared.
+
+        `latest` is None unless the shard is behind a load balancer.
+        """
         shard = self._config.shard(name)
         nodes = self._nodes(shard, crossings)
         reached = NodesReached(
@@ -58,6 +62,7 @@ class NodeStates:
             untested=nodes.untested,
             has_false_names=self._placements.met[name].has_false_names,
             stretch=self._reserves[name].stretch if name in self._reserves else 1.0,
+            has_crossed=self._has_crossed(shard, latest) if latest else None,
         )
         if shard.address_per_node and self._following.is_list_outdated(name):
             reached = structs.replace(reached, is_list_outdated=True)
@@ -65,6 +70,13 @@ class NodeStates:
         if vacancy.vacant > 0:
             return structs.replace(reached, known=vacancy.known, vacant=vacancy.vacant)
         return reached
+
+    def _has_crossed(self, shard: Shard, latest: LatestCrossing) -> bool | None:
+        has_false_names = self._placements.met[shard.name].has_false_names
+        has_names = bool(self._placements.censuses[shard.name].nodes) and not has_false_names
+        if not must_cross(shard.min_nodes, shard.unnamed_nodes, has_names):
+            return None
+        return latest.has_crossed and not has_false_names
 
     def _nodes(self, shard: Shard, crossings: Crossings) -> _Nodes:
         name = shard.name

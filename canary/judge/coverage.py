@@ -3,17 +3,20 @@
 A *gap* is the `NodeCoverage` of such a shard: its nodes have no names, the canaries reach too few of them,
 or some are untested. Gaps have two sources: the nodes of the sessions, and the fleet's event `NodesReached`.
 
-    gap                        fields                                  keeps the shard from being green
-    the nodes have no names    `nodes` is empty                        no
-    all are on one node        one of `nodes`, and `min_nodes` is 0    no
-    too few nodes              fewer `nodes` than `min_nodes`          yes
-    some nodes are untested    `untested` is not empty                 yes
+    gap                        fields                            keeps the shard from being green
+    the nodes have no names    `nodes` is empty                  if `lacks_crossing`
+    all are on one node        one of `nodes`                    if `lacks_crossing`
+    too few nodes              fewer `nodes` than `min_nodes`    yes
+    some nodes are untested    `untested` is not empty           yes
 
-`min_nodes` is 0 if the operator has not set it. With 1, the operator declares that one node is enough. A node
-is untested if no heartbeat has recently crossed between it and another node.
+`must_cross` is the rule for a shard behind a load balancer. The fleet applies it to the heartbeats, and
+reports the result as `NodesReached.has_crossed`. `min_nodes` is 0 if the operator has not set it. A node is
+untested if no heartbeat has recently crossed between it and another node.
 """
 
 from collections.abc import Collection, Iterable, Mapping
+
+from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Canary, CanaryName, Incident, NodeCoverage, NodesReached
 from canary.functions import TEXT
@@ -25,7 +28,11 @@ NAMED_MAX = 3
 ONE_ACCOUNT = "delivery between users is not shown, because all test clients share one account"
 """A chat may pass a message between the sessions of one user while no other user gets it."""
 
+NO_CROSSING = "delivery between nodes is not shown"
+
 NAMING_HINT = "let the load balancer name them, and set `node_from`"
+ONE_NODE_HINT = "If the chat has only one node, write `min_nodes = 1` in the shard."
+UNNAMED_HINT = "If its nodes cannot be named, write `unnamed_nodes = true` to do without this test."
 LEAST_CONNECTIONS_HINT = (
     "With least connections (`leastconn`), an empty node gets them all until it has filled."
 )
@@ -33,6 +40,14 @@ STICKY_BALANCER_HINT = (
     "If the load balancer keeps a client on one node, set `source_addresses`, `sticky_cookies` "
     "or a list as `proxy`."
 )
+
+
+def must_cross(min_nodes: int, unnamed_nodes: bool, has_names: bool) -> bool:
+    """Return True if a shard behind a load balancer is green only while heartbeats cross between two nodes.
+
+    The first two arguments are its settings. `has_names` is True if its sessions report names of nodes.
+    """
+    return min_nodes != 1 and (has_names or not unnamed_nodes)
 
 
 def gaps(sessions: Iterable[tuple[str, str]], min_nodes: Mapping[str, int]) -> list[NodeCoverage]:
@@ -68,9 +83,10 @@ def with_reported(found: Iterable[NodeCoverage], reached: Iterable[NodesReached]
     """Return the gaps in `found`, and those that the fleet has reported. The latter take precedence."""
     by_shard = {gap.shard: gap for gap in found}
     for event in reached:
-        gap = reported_gap(event)
-        if gap is not None:
-            by_shard[gap.shard] = gap
+        gap = reported_gap(event) or by_shard.pop(event.shard, None)
+        if gap is None or (event.has_crossed and not forbids_green(gap)):
+            continue  # the sends may reach other nodes than the sessions
+        by_shard[gap.shard] = replace(gap, lacks_crossing=event.has_crossed is False)
     return list(by_shard.values())
 
 
@@ -89,9 +105,9 @@ def reported_gap(reached: NodesReached) -> NodeCoverage | None:
 
 
 def forbids_green(gap: NodeCoverage) -> bool:
-    """Return True if a node is known to be left out. Any other gap only adds a clause to the verdict."""
+    """Return False for a gap that the configuration accepts. It only adds a clause to the verdict."""
     has_fewer_than_configured = bool(gap.nodes and gap.min_nodes)
-    return bool(gap.untested) or has_fewer_than_configured
+    return gap.lacks_crossing or bool(gap.untested) or has_fewer_than_configured
 
 
 def why_not_green(reached: NodesReached) -> str:
@@ -103,7 +119,7 @@ def why_not_green(reached: NodesReached) -> str:
     gap = reported_gap(reached)
     if gap and forbids_green(gap):
         return gaps_clause([gap])
-    return ""
+    return NO_CROSSING if reached.has_crossed is False else ""
 
 
 def gaps_of_canaries(
@@ -152,7 +168,7 @@ def gaps_clause(found: Collection[NodeCoverage]) -> str:
     if untested:
         return f"nodes not tested: {first_names_text(untested, NAMED_MAX)}"
     if any(len(gap.nodes) < 2 for gap in found):
-        return "delivery between nodes is not shown"
+        return NO_CROSSING
     return "too few nodes are tested"
 
 
@@ -180,14 +196,17 @@ def vacancy_text(vacant: int, known: int) -> str:
 def remedy_text(gap: NodeCoverage) -> str:
     if gap.untested:
         return "If that lasts without an alert, check that they get new connections. Raise `canaries` if set."
-    if not gap.min_nodes:
-        listing = "If it has several, list the address of each under `nodes`, or as NAME=URL in the command."
-        if gap.nodes:
-            return f"{listing} Behind one address, set `min_nodes`. {STICKY_BALANCER_HINT}"
-        return f"{listing} Behind one address, {NAMING_HINT}."
+    listing = "list the address of each under `nodes`"
     if not gap.nodes:
-        return f"To count {gap.min_nodes} nodes, {NAMING_HINT}."
-    check = f"Check that {gap.min_nodes} nodes get new connections, or lower `min_nodes`."
+        if gap.lacks_crossing:
+            return f"{ONE_NODE_HINT} If it has several, {NAMING_HINT}; or {listing}. {UNNAMED_HINT}"
+        return f"To test that, {NAMING_HINT}; or {listing}."
+    if not gap.min_nodes:
+        if gap.lacks_crossing:
+            return f"{ONE_NODE_HINT} If it has several, {listing}. {STICKY_BALANCER_HINT}"
+        return f"If it has several, {listing}, or as NAME=URL in the command."
+    check = f"Check that {gap.min_nodes} nodes get new connections"
+    check += f". {ONE_NODE_HINT}" if len(gap.nodes) == 1 else ", or lower `min_nodes`."
     return f"{check} {LEAST_CONNECTIONS_HINT} {STICKY_BALANCER_HINT}"
 
 

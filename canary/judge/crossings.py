@@ -9,10 +9,13 @@ from enum import Enum
 from math import inf
 
 from canary.bounded import put_bounded
-from canary.events import UNKNOWN
+from canary.events import UNKNOWN, HeartbeatId, Labels
 
 RECENT_MIN_S, RECENT_PERIODS = 600.0, 30
 """A crossing is recent for the longer of these times, in which canaries that take turns usually return."""
+
+LATEST_MIN_S, LATEST_PERIODS = 60.0, 5
+"""The latest deliveries of a shard are those within the longer of these times before the last one."""
 
 NAMES_MAX = 500
 
@@ -29,6 +32,45 @@ BOTH_WAYS = Way.FROM, Way.TO
 
 def recent_s(period_s: float) -> float:
     return max(RECENT_MIN_S, RECENT_PERIODS * period_s)
+
+
+def crosses_nodes(delivery: Labels) -> bool:
+    """Return True if the two ends of a delivery are known to be different nodes."""
+    sender, receiver = delivery.sender, delivery.receiver
+    if UNKNOWN not in (sender.node, receiver.node):
+        return sender.node != receiver.node
+    # Nodes without names differ if their builds do.
+    return UNKNOWN not in (sender.build, receiver.build) and sender.build != receiver.build
+
+
+class LatestCrossing:
+    """Finds out whether a shard's latest deliveries have a crossing. Pass each that has arrived to `note`."""
+
+    def __init__(self, period_s: float) -> None:
+        self._latest_s = max(LATEST_MIN_S, LATEST_PERIODS * period_s)
+        self._delivered_at = self._crossed_at = -inf
+        self._first_arrivals: dict[str, tuple[HeartbeatId, str]] = {}
+        """By sender, its latest heartbeat and the first named node that has delivered it."""
+
+    def note(self, heartbeat: HeartbeatId, delivery: Labels, at: float) -> None:
+        self._delivered_at = at
+        if crosses_nodes(delivery) or self._is_second_node(heartbeat, delivery):
+            self._crossed_at = at
+
+    @property
+    def has_crossed(self) -> bool:
+        return self._crossed_at > self._delivered_at - self._latest_s
+
+    def _is_second_node(self, heartbeat: HeartbeatId, delivery: Labels) -> bool:
+        # A heartbeat that two nodes deliver has crossed, even if the node that accepted it has no name.
+        sender, node = delivery.sender.canary, delivery.receiver.node
+        if node == UNKNOWN:
+            return False
+        first = self._first_arrivals.get(sender)
+        if first is not None and first[0] == heartbeat:
+            return first[1] != node
+        put_bounded(self._first_arrivals, sender, (heartbeat, node), NAMES_MAX)
+        return False
 
 
 class Crossings:

@@ -31,5 +31,6 @@ LONG = "Zk3pQ9xLm2bVt7RrwZk3pQ9xLm2bVt7Rrw"
 )
 def test_only_what_is_certain_becomes_a_key(headers, cookies, keys, capsys):
     answers = ObservedAnswers(list(map(httpx.Headers, headers)), cookies)
-    assert tomllib.loads("\n".join(node_lines(SHARD, answers, offline=True))) == keys
+    declared = {} if "node_from" in keys else {"unnamed_nodes": True}  # and never `min_nodes = 1`
+    assert tomllib.loads("\n".join(node_lines(SHARD, answers, offline=True))) == keys | declared
     assert LONG not in capsys.readouterr().err

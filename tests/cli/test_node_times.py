@@ -14,7 +14,7 @@ from tests.support.one_address import one_address
 @pytest.mark.parametrize(
     ("lines", "delay", "warns"),
     [
-        ("", "not shown without `min_nodes`", False),
+        ("", "only if the nodes have names", False),
         ("min_nodes = 10", "at worst 17 min", True),
         ("min_nodes = 10\n[heartbeat]\nextra_traffic = false", "at worst 2 h 13 min", True),
         ('min_nodes = 3\nnode_from = "header:X-Node"', "6 s; 23 s with 20 nodes", False),

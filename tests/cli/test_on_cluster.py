@@ -311,12 +311,15 @@ def test_the_collector_is_written_only_if_it_accepts_traces(cluster, chat, tmp_p
 
 
 @pytest.mark.slow
-def test_the_configuration_of_the_readme_is_enough_for_a_check_and_a_run(cluster, chat, tmp_path):
+def test_the_configuration_of_the_readme_names_the_line_that_a_single_node_needs(cluster, chat, tmp_path):
     url, _, api_key = chat
     (text,) = re.findall(r"^```toml\n(.*?)^```", (ROOT / "README.md").read_text(), re.MULTILINE | re.DOTALL)
     local = text.replace("https://chat.example.com", url).replace("YOUR-API-KEY", api_key)
     assert "example.com" not in local
     (tmp_path / "regions.toml").write_text(local)
+    checked = invoke("check", cwd=tmp_path, CHAT_SECRET=cluster.secret, secret=cluster.secret)
+    assert (checked.code, "`min_nodes = 1`" in " ".join(checked.stdout.split())) == (3, True), checked
+    (tmp_path / "regions.toml").write_text(local.replace("min_nodes = 2", "min_nodes = 1"))
     checked = invoke("check", cwd=tmp_path, CHAT_SECRET=cluster.secret, secret=cluster.secret)
     assert checked.code == 0, checked.stderr
     assert "HEALTHY" in checked.stdout
@@ -328,6 +331,8 @@ def test_the_configuration_of_the_readme_is_enough_for_a_check_and_a_run(cluster
 def test_a_check_of_an_address_needs_no_configuration(cluster, chat, tmp_path):
     words = ["check", *chat, "--secret-env", "CHAT", "--json"]
     done = invoke(*words, cwd=tmp_path, CHAT=cluster.secret, secret=cluster.secret)
+    assert (done.code, "`--set min_nodes=1`" in done.json["next_step"]) == (3, True), done
+    done = invoke(*words, "--set", "min_nodes=1", cwd=tmp_path, CHAT=cluster.secret, secret=cluster.secret)
     assert done.code == 0, done.stderr
     assert done.json["delivered"] == 2 * 9
     assert list(tmp_path.iterdir()) == []

@@ -87,10 +87,16 @@ def test_a_run_that_ends_while_the_agent_cannot_measure_is_inconclusive():
 
 def test_a_run_warns_once_if_all_canaries_reach_one_node():
     warnings = []
-    result = replace(result_of(one_shard()), warn=warnings.append)
+    result = replace(result_of(one_shard(), us_east=Availability(9)), warn=warnings.append)
     for canary in result.plan.canaries * 2:
         result.handlers(Attached(canary.name, 1.0, "only", "good-1", "c"))
-    assert warnings == [f"canary: {warning_text(NodeCoverage('us-east', ('only',), 0))}"]
+        result.handlers(NodesReached("us-east", 1.0, ("only",), 0, has_crossed=False))
+    assert warnings == [f"canary: {warning_text(NodeCoverage('us-east', ('only',), 0, lacks_crossing=True))}"]
+    assert (result.health, result.missing_warnings()) == (Health.INCONCLUSIVE, [])
+    assert replace(result, warned={}).missing_warnings() == warnings
+    assert replace(result, incident=True).health is Health.FAILING
+    result.handlers(NodesReached("us-east", 2.0, ("only",), 0, has_crossed=True))
+    assert result.health is Health.HEALTHY
 
 
 def test_a_run_on_too_few_nodes_is_inconclusive_also_with_their_ticket():

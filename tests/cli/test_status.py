@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.cli.actions.status import health_of
+from canary.events import NodeCoverage
 from canary.http.server import HttpResponse
 from canary.judge.spotcheck import Health
 from canary.outputs.briefing import briefing
@@ -16,7 +17,7 @@ from canary.outputs.web.http_server import bind, serve_pages
 from canary.outputs.web.ports import AgentPorts
 from tests.cli.servers import in_thread
 from tests.outputs.page.states import HEALTHY
-from tests.outputs.records import incident, maintenance
+from tests.outputs.records import incident, incident_changed, maintenance
 from tests.support.proving import canary, invoke
 
 
@@ -137,6 +138,18 @@ def test_a_configuration_without_an_agent_is_one_clear_error(tmp_path, text, com
 def test_the_exit_code_follows_the_gravest_state(states, health):
     answers = [AgentAnswer("x", state and replace(HEALTHY, state=state)) for state in states]
     assert health_of(answers) is health
+
+
+def test_too_few_nodes_are_inconclusive_also_with_a_suspicion_or_their_ticket():
+    failure = incident_changed().incident
+    ticket = replace(failure, coverage=NodeCoverage("us-east", ("us-east-1",), 2))
+    for state, incidents, health in (
+        ("suspect", (), Health.INCONCLUSIVE),
+        ("ticket", (ticket,), Health.INCONCLUSIVE),
+        ("ticket", (ticket, failure), Health.FAILING),
+    ):
+        status = replace(HEALTHY, state=state, incidents=incidents, lacks_nodes=True)
+        assert health_of([AgentAnswer("x", status)]) is health
 
 
 def test_an_agent_with_a_failing_part_cannot_show_that_the_chat_is_healthy():

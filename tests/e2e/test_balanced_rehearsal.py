@@ -33,10 +33,11 @@ def test_a_gate_holds_the_faulty_build_if_all_its_clients_get_one_node(tmp_path)
         config = tmp_path / "regions.toml"
         config.write_text(
             f'fleet = "balanced"\nregions.us-east.watches = ["us-east"]\n[shards.us-east]\n'
-            f'url = "{cluster.ready["balancers"]["us-east"]}"\nmin_nodes = 3\n'
+            f'url = "{cluster.ready["balancers"]["us-east"]}"\n'
             f'api_key = "{cluster.ready["api_key"]}"\nsecret_file = "{cluster.ready["secret_file"]}"\n'
         )
         options = "--candidate", "local-fanout", "--exclude-loss", "20%", "--timeout", "30s"
         done = canary("gate", "--config", config, *options, "--json", within_s=REHEARSAL_WITHIN_S)
     assert done.code == 3
     assert "delivery between nodes is not shown" in done.stdout
+    assert "`min_nodes = 1`" in done.stdout

@@ -85,7 +85,8 @@ def test_the_commands_work_on_macos(cluster, collector, tmp_path):
         return done.stdout
 
     url, (endpoint, traces) = cluster.nodes("us-east")["us-east-1"]["url"], collector
-    run("init", url, "--api-key", cluster.ready["api_key"], "--secret-file", cluster.ready["secret_file"])
+    login = "--api-key", cluster.ready["api_key"], "--secret-file", cluster.ready["secret_file"]
+    run("init", url, *login, "--set", "min_nodes=1")
     assert "a heartbeat of each sender" in run("config")
     assert "HEALTHY" in run("check", "--only", "edit")
 

@@ -67,6 +67,7 @@ def write_config(folder: Path, cluster: Cluster, chat: str, *more: str) -> Path:
         [shards.one]
         url = "{chat}"
         canaries = 2
+        min_nodes = 1
         api_key = "{cluster.ready["api_key"]}"
         secret_file = "{Path(cluster.ready["secret_file"]).absolute()}"
         proxy = "env"

@@ -23,9 +23,11 @@ def test_canaries_that_take_turns_cover_the_nodes_within_their_reach():
 @pytest.mark.parametrize(
     ("name", "gap"),
     [
-        ("one node", NodeCoverage("eu", ("eu-1",), 0)),
-        ("no names", NodeCoverage("sg", (), 0)),
-        ("no names to count", NodeCoverage("sg", (), 3)),
+        ("one listed node", NodeCoverage("eu", ("eu-1",), 0)),
+        ("one node", NodeCoverage("eu", ("eu-1",), 0, lacks_crossing=True)),
+        ("one of two nodes", NodeCoverage("eu", ("eu-1",), 2, lacks_crossing=True)),
+        ("no names", NodeCoverage("sg", (), 0, lacks_crossing=True)),
+        ("declared without names", NodeCoverage("sg", (), 0)),
         ("too few", NodeCoverage("us", ("us-1", "us-2"), 3)),
     ],
 )

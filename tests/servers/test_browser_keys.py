@@ -53,7 +53,7 @@ async def test_compression_and_origin_on_centrifugo(tmp_path, nursery):
     with _Centrifugo(tmp_path / "cluster") as cluster:
         proxy, run = BreakingProxy(cluster.urls["n1"]), partial(run_canary, tmp_path, cluster.secret)
         chat = [await proxy.start(nursery), "--driver=centrifugo", "--secret-env=CHAT"]
-        chat += [f"--set=audience={AUDIENCE}", f"--set=issuer={ISSUER}"]
+        chat += [f"--set=audience={AUDIENCE}", f"--set=issuer={ISSUER}", "--set=min_nodes=1"]
 
         async def written(name):
             done = await run("init", *chat, f"--set=origin={PAGE}/chat", "--functions=text", "--config", name)
@@ -80,7 +80,7 @@ async def test_a_proxy_that_breaks_cors_fails_only_a_matrix_shard_with_an_origin
     with installed_running(tmp_path / "homeserver") as synapse:
         proxy, run = BreakingProxy(synapse.url), partial(run_canary, tmp_path, synapse.secret)
         chat = [await proxy.start(nursery), "--driver=matrix", "--secret-env=CHAT", "--set=sessions=kept"]
-        check = partial(run, "check", *chat, "--heartbeats=2")
+        check = partial(run, "check", *chat, "--heartbeats=2", "--set=min_nodes=1")
         done = await check(f"--set=origin={PAGE}")
         assert done.code == 0, done.stdout + done.stderr
 

@@ -57,6 +57,7 @@ driver = "matrix"
 region = "here"
 url = "{url}"
 canaries = {canaries}
+unnamed_nodes = true
 secret_env = "CHAT_SECRET"
 sessions = "{place / "sessions"}"
 hs_token_file = "{place / "hs_token"}"

@@ -50,7 +50,8 @@ def config_of(urls: dict[str, str], place: Path) -> str:
         for name in XMPP
     }
     shards = "".join(
-        f'[shards.{name}]\nregion = "here"\ncanaries = {MEMBERS}\nurl = "{url}"\n{more[name]}'
+        f'[shards.{name}]\nregion = "here"\ncanaries = {MEMBERS}\nurl = "{url}"\nunnamed_nodes = true\n'
+        f"{more[name]}"
         for name, url in urls.items()
     )
     # Synapse as installed accepts no more messages from a user.

@@ -81,6 +81,7 @@ driver = "xmpp"
 domain = "{prosody.DOMAIN}"
 secret_env = "XMPP_PASSWORD"
 url = "{prosody.URL}"
+min_nodes = 1
 """
 PROSODY_ROOMS = PROSODY.replace("shards.prosody", "shards.prosody-rooms").replace(
     "secret_env", f'rooms = "{prosody.ROOMS}"\nsecret_env'

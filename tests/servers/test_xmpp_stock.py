@@ -91,6 +91,7 @@ driver = "xmpp"
 canaries = 2
 domain = "{server.domain}"
 url = "{server.websocket}"
+min_nodes = 1
 secret_env = "XMPP"
 ca_file = "{authority}"
 """

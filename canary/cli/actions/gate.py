@@ -27,12 +27,13 @@ from canary.events import Acked, Attached, Closed, Event, HeartbeatId
 from canary.journal import JournalError, follow
 from canary.judge.failures import failures
 from canary.judge.gate import Decision, Gate, Reason
+from canary.judge.gate.crossing import DeclaredNodes
 from canary.judge.gate.latency import TOLERANCE_S
 from canary.outputs.console.background import background_output
 from canary.outputs.console.decision import decision_text, junit, progress_text
 from canary.outputs.console.terminal import TextConsole, WrappedText
 from canary.outputs.text import same_line
-from canary.plan import Plan, gate_fleet
+from canary.plan import Plan, configured_name, gate_fleet
 
 CANDIDATE_SEEN_WITHIN_S = 10.0
 """After this time without a node that runs the candidate, the gate prints a warning and continues."""
@@ -74,6 +75,7 @@ def gate(
     )
     plan = replace(plan if only else without_used_listener(plan), first_renewal_s=FIRST_RENEWAL_S)
     config, nodes = plan.config, {canary.name: canary.node for canary in plan.canaries if canary.node}
+    balanced = [config.shard(canary.shard) for canary in plan.canaries if canary.is_balanced]
     judge = Gate(
         candidate,
         baseline,
@@ -83,7 +85,7 @@ def gate(
         latency_tolerance_s,
         nodes,
         plan.probes,
-        {one.shard: config.shard(one.shard).min_nodes for one in plan.canaries if one.is_balanced},
+        {one.name: DeclaredNodes(configured_name(one), one.min_nodes, one.unnamed_nodes) for one in balanced},
     )
     plan = replace(
         plan, probes=tuple(one for one in plan.probes if one.function.quick), probe_rounds=sys.maxsize

@@ -224,7 +224,10 @@ def _is_template(chat: Chat) -> bool:
 
 
 def _check_plan(chat: Chat, folder: Path) -> Plan:
-    return make_plan(spot_check(parse_chat(chat, configuration_text(chat), folder)), Random())
+    """Return the plan of a trial. One node is enough for it, because the question about nodes comes later."""
+    config = parse_chat(chat, configuration_text(chat), folder)
+    shards = tuple(shard if shard.entries[0].node else replace(shard, min_nodes=1) for shard in config.shards)
+    return make_plan(spot_check(replace(config, shards=shards)), Random())
 
 
 def _completed(chat: Chat, folder: Path) -> tuple[Chat, UnfinishedDraft | None]:

@@ -12,6 +12,7 @@ from canary.config import Shard
 from canary.config.document import NODES_MAX
 from canary.drivers.network import Sockets, count_nodes
 from canary.drivers.node_names import ObservedAnswers, last_node, name_in_cookie
+from canary.judge.coverage import ONE_NODE_HINT
 
 CERTAIN_HEADERS = ("X-Node", "X-Chat-Node")
 USUAL_HEADERS = (
@@ -58,7 +59,7 @@ def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool) -> list[st
             lines.append(f"node_from = {toml_value(place)}")
         else:
             lines.append(f"# node_from = {toml_value(place)}  # lets alerts name a node; see {MANUAL}")
-    return [*lines, *_minimum_lines(has_names)]
+    return [*lines, *_declaration_lines(shard, has_names)]
 
 
 def _sticky_cookies(answers: ObservedAnswers) -> list[str]:
@@ -90,12 +91,22 @@ def _place_of_names(answers: ObservedAnswers) -> tuple[str, bool]:
     return "header:X-Node", False
 
 
-def _minimum_lines(has_names: bool) -> Iterator[str]:
-    count = 0
-    if sys.stdin.isatty():
-        count = ask_number(QUESTION, NODES_MAX)
-    if count > 1 and not has_names:
-        say(f"`canary check` is inconclusive until `node_from` names the nodes; see {MANUAL}.")
+def _declaration_lines(shard: Shard, has_names: bool) -> Iterator[str]:
+    """Yield the keys that state what is behind the address. Only the operator can declare a single node."""
+    if shard.min_nodes or shard.unnamed_nodes:  # given with `--set`
+        return
+    count = ask_number(QUESTION, NODES_MAX) if sys.stdin.isatty() else 0
     if count:
-        yield "# Canary reports if its test clients reach fewer nodes."
-        yield f"min_nodes = {count}"
+        yield f"min_nodes = {count}  # canary reports if its test clients reach fewer nodes"
+    if count == 1 or (count and has_names):
+        return
+    if has_names:
+        say(f"`canary check` is inconclusive unless it reaches two nodes. {ONE_NODE_HINT}")
+    elif count:
+        say(f"`canary check` is inconclusive until `node_from` names the nodes; see {MANUAL}.")
+    else:
+        say(
+            "No names of nodes were found, so delivery between nodes will not be shown (`unnamed_nodes`). "
+            f"If the chat has several, see {MANUAL}."
+        )
+        yield "unnamed_nodes = true  # accepts that delivery between nodes without names is not shown"

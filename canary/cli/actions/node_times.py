@@ -91,7 +91,7 @@ def cut_off_rows(plan: Plan, promised: Sequence[Promise]) -> dict[str, str]:
                 f"at worst {duration_text(slowest.within_s)}"
             )
     if unstated:
-        rows["delivery between nodes behind one address"] = "not shown without `min_nodes`"
+        rows["delivery between nodes behind one address"] = "only if the nodes have names"
     return rows
 
 

@@ -26,7 +26,6 @@ from canary.cli.reload import AgentRunner
 from canary.cli.systemd import SystemdNotifier
 from canary.cli.unattended import say_loss
 from canary.cli.view import changes_view, view_of
-from canary.config import Shard
 from canary.drivers.network import Sockets
 from canary.events import (
     Attached,
@@ -173,6 +172,9 @@ def _finish(result: "_RunResult", journal: Path, for_s: float | None) -> None:
     # A service whose journal could not be written has reported that, and it was stopped, not misconfigured.
     with exit_on_error() if for_s is not None else suppress(JournalError), follow(journal) as follower:
         result.open = follower.with_unwritten().incidents(open_only=True)
+    if for_s is not None and result.health is Health.INCONCLUSIVE:
+        for warning in result.missing_warnings():
+            say(warning)
     if not result.is_json:
         say(f"canary: {result.text(journal)}")
     if for_s is not None:
@@ -189,7 +191,7 @@ class _RunResult:
     """
 
     plan: Plan
-    warn: Callable[[str], None] = lambda _: None
+    warn: Callable[[str], None] | None = None
     """Gets the warning that delivery between nodes is not tested, as soon as all canaries have had a
     session.
     """
@@ -211,6 +213,8 @@ class _RunResult:
     page: str = ""
     """The URL of the live page."""
     is_json: bool = False
+    warned: dict[str, str] = field(default_factory=dict)
+    """By shard, the last warning that `warn` has got."""
 
     def note_page(self, url: str) -> None:
         if url != self.page and not self.is_json:  # a reload seldom changes it
@@ -221,7 +225,7 @@ class _RunResult:
     def health(self) -> Health:
         if self.incident or any(not one.coverage for one in self.open):
             return Health.FAILING
-        has_gap = any(map(forbids_green, self._gaps(self.plan.config.shards)))
+        has_gap = any(map(forbids_green, self._gaps()))
         if self.open or has_gap or any(map(why_not_green, self.reached.values())):
             return Health.INCONCLUSIVE
         is_doubtful = self.blind or self._doubtful_shards() or self._doubtful_functions(only_due=True)
@@ -268,7 +272,7 @@ class _RunResult:
         if unmeasured := [name for name, share in shares.items() if share is None]:
             names = ", ".join(unmeasured) if len(unmeasured) <= NAMED_MAX else f"{len(unmeasured)} functions"
             deliveries += f"; {names} not yet measured"
-        if gaps := beside_incidents(self._gaps(self.plan.config.shards), self.open):
+        if gaps := beside_incidents(self._gaps(), self.open):
             deliveries += f"; {gaps_clause(gaps)}"
         if self.plan.has_one_account:
             deliveries += f"; {ONE_ACCOUNT}"
@@ -311,29 +315,38 @@ class _RunResult:
         is_first = event.canary not in self.last_nodes
         self.last_nodes[event.canary] = event.node
         if is_first and len(self.last_nodes) == len(self.plan.canaries):
-            # With `min_nodes`, the canaries are still to spread.
-            self._warn_of([shard for shard in self.plan.config.shards if not shard.min_nodes])
+            self._warn_of_gaps()
 
     def _observe_nodes(self, event: NodesReached) -> None:
         before, self.reached[event.shard] = self.reached.get(event.shard), event
-        if event.is_searching:
-            return
         is_first = before is None or before.is_searching
-        is_new = is_first or (before is not None and before.nodes != event.nodes)
-        if is_new and ((is_first and event.min_nodes) or event.shortage or event.has_false_names):
-            self._warn_of([self.plan.config.shard(event.shard)])
+        has_all_sessions = len(self.last_nodes) >= len(self.plan.canaries)
+        may_have_gap = is_first or event.has_crossed is False or event.has_false_names
+        if event.shortage or (may_have_gap and has_all_sessions):
+            self._warn_of_gaps()
 
-    def _gaps(self, shards: Sequence[Shard]) -> list[NodeCoverage]:
-        names = {shard.name for shard in shards}
-        gaps = gaps_of_canaries(
-            (*self.plan.canaries, *self.plan.remote_senders), self.last_nodes, self.reached
-        )
-        return [gap for gap in gaps if gap.shard in names]
+    def _gaps(self) -> list[NodeCoverage]:
+        canaries = (*self.plan.canaries, *self.plan.remote_senders)
+        return gaps_of_canaries(canaries, self.last_nodes, self.reached)
 
-    def _warn_of(self, shards: Sequence[Shard]) -> None:
-        for gap in self._gaps(shards):
-            if not gap.untested:  # each node is untested until its first heartbeats
-                self.warn(f"canary: {one_line(warning_text(gap))}")
+    def _warn_of_gaps(self) -> None:
+        for gap in self._gaps():
+            reached = self.reached.get(gap.shard)
+            # The canaries spread before the first report. Each node is untested until its first heartbeats.
+            if self.warn is None or reached is None or reached.is_searching or gap.untested:
+                continue
+            if self.warned.get(gap.shard) != (warning := _warning(gap)):
+                self.warned[gap.shard] = warning
+                self.warn(warning)
+
+    def missing_warnings(self) -> list[str]:
+        """Return the remedies for a missing crossing between nodes that `warn` has not got."""
+        warnings = [_warning(gap) for gap in self._gaps() if gap.lacks_crossing]
+        return [warning for warning in warnings if warning not in self.warned.values()]
 
     def _observe_blindness(self, event: Blind) -> None:
         self.blind = not event.over
+
+
+def _warning(gap: NodeCoverage) -> str:
+    return f"canary: {one_line(warning_text(gap))}"

@@ -77,12 +77,15 @@ def health_of(answers: list[AgentAnswer]) -> Health:
     an incident, and one with a part that a bug has interrupted.
     """
     statuses = [answer.status for answer in answers if answer.status is not None]
-    if any(status.state == PAGE or status.incidents for status in statuses):
+    # A ticket about too few nodes shows no failure of the chat.
+    failures = [incident for status in statuses for incident in status.incidents if not incident.coverage]
+    if failures or any(status.state == PAGE for status in statuses):
         return Health.FAILING
     if len(statuses) < len(answers):
         return Health.INCONCLUSIVE
     for status in statuses:
         functions_work = all(function.state == OK for function in status.functions)
-        if status.state not in (OK, SUSPECT) or status.failing_parts or not functions_work:
+        is_complete = functions_work and not (status.failing_parts or status.lacks_nodes)
+        if status.state not in (OK, SUSPECT) or not is_complete:
             return Health.INCONCLUSIVE
     return Health.HEALTHY

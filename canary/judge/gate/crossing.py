@@ -8,7 +8,8 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from canary.events import UNKNOWN, Labels, NodesReached
-from canary.judge.coverage import NAMED_MAX
+from canary.judge.coverage import NAMED_MAX, NAMING_HINT, NO_CROSSING, must_cross
+from canary.judge.crossings import crosses_nodes
 from canary.lists import first_names_text
 
 
@@ -16,28 +17,46 @@ class Untested(NamedTuple):
     text: str
     """What is not tested, with the remedy."""
     holds: bool
-    """True if it holds the rollout back. False if it is only mentioned: the chat may have just one node."""
+    """True if it holds the rollout back. False if it is only mentioned: the configuration accepts it."""
+
+
+class DeclaredNodes(NamedTuple):
+    """What the operator's file states about a shard behind a load balancer."""
+
+    name: str
+    """The gate runs several copies of the shard. A crossing in one of them is enough."""
+    min_nodes: int = 0
+    unnamed_nodes: bool = False
 
 
 def untested_crossing(
-    candidate: str, routes: Collection[Labels], min_nodes: Mapping[str, int]
+    candidate: str,
+    routes: Collection[Labels],
+    balanced: Mapping[str, DeclaredNodes],
+    reached: Mapping[str, NodesReached],
 ) -> Untested | None:
-    """Return which direction between the candidate and another node no route covers, if any.
+    """Return what is not tested between the candidate and other nodes. What holds the rollout comes first.
 
-    `routes` has the latest labels of each route. `min_nodes` has the setting of that name for each shard
-    behind a load balancer, and lacks the other shards. If no route crosses between nodes, it decides:
-
-        0 (not set)   the chat may have one node or several. The gap is mentioned, and the candidate may pass
-        1             the chat has one node, so nothing is untested
-        2 or more     the rollout must wait
+    `routes` has the latest labels of each route. `balanced` has each shard behind a load balancer, and
+    `reached` the fleet's latest event of each shard.
     """
     shards = {route.shard for route in routes if candidate in (route.sender.build, route.receiver.build)}
-    configured_nodes = [min_nodes[shard] for shard in shards if shard in min_nodes]
-    if not configured_nodes:  # the candidate is behind no load balancer
-        return None
-    crossing = [route for route in routes if route.shard in shards and _crosses_nodes(route)]
-    if not crossing:
-        return _on_one_node(configured_nodes)
+    found = [untested_nodes(reached.values())]
+    with_false_names = {shard for shard, event in reached.items() if event.has_false_names}
+    crossing = [route for route in routes if route.shard in shards and crosses_nodes(route)]
+    for declared in sorted({balanced[shard] for shard in shards & balanced.keys()}):
+        copies = {shard for shard in balanced if balanced[shard] == declared}
+        has_false_names = bool(copies & with_false_names)
+        own = [route for route in routes if route.shard in copies and not has_false_names]
+        if any(map(crosses_nodes, own)):
+            found.append(_untested_direction(candidate, crossing))
+        else:
+            has_names = any(route.receiver.node != UNKNOWN for route in own)
+            found.append(_on_one_node(declared, has_names))
+    return max(filter(None, found), key=lambda untested: untested.holds, default=None)
+
+
+def _untested_direction(candidate: str, crossing: Collection[Labels]) -> Untested | None:
     if not any(route.sender.build == candidate for route in crossing):
         path = f"from {candidate} to another node"
     elif not any(route.receiver.build == candidate for route in crossing):
@@ -52,36 +71,26 @@ def untested_nodes(shards: Collection[NodesReached]) -> Untested | None:
 
     Such a node may run the candidate. A node that several shards share needs a test in only one of them.
     """
-    # On some shards each session reports another name, so the names do not show different nodes.
-    with_false_names = [shard for shard in shards if shard.has_false_names]
     tested, untested = set[str](), set[str]()
     for shard in shards:
-        if not shard.has_false_names:
+        if not shard.has_false_names:  # else each session reports another name
             tested.update(node for node in shard.nodes if node not in shard.untested)
             untested.update(shard.untested)
     never_tested = sorted(untested - tested)
     if never_tested:
         return Untested(f"nodes not tested: {first_names_text(never_tested, NAMED_MAX)}", holds=True)
-    if with_false_names:
-        return _on_one_node([shard.min_nodes for shard in with_false_names])
     return None
 
 
-def _on_one_node(min_nodes: Collection[int]) -> Untested | None:
-    """Decide by the shards' `min_nodes` what it means that all canaries may be on one node."""
-    gap = "delivery between nodes is not shown, because all test clients may be on one node"
-    if max(min_nodes) > 1:
-        remedy = "let the nodes report their names, and the load balancer spread the test clients"
+def _on_one_node(declared: DeclaredNodes, has_names: bool) -> Untested | None:
+    """Return what it means that no heartbeat is known to have crossed between the nodes of a shard."""
+    if has_names:
+        gap = f"{NO_CROSSING} on {declared.name}, because the test messages have stayed on one node"
+        several = "let the load balancer spread the test clients, or set `source_addresses`"
+    else:
+        gap = f"{NO_CROSSING} on {declared.name}, because the chat does not name its nodes"
+        several = f"{NAMING_HINT}; or write `unnamed_nodes = true` to do without this test"
+    if must_cross(declared.min_nodes, declared.unnamed_nodes, has_names):
+        remedy = f"if the chat has only one node, write `min_nodes = 1`; if it has several, {several}"
         return Untested(f"{gap}: {remedy}", holds=True)
-    if 0 in min_nodes:
-        return Untested(f"{gap}: set `min_nodes`", holds=False)
-    return None  # each shard is declared to have one node
-
-
-def _crosses_nodes(route: Labels) -> bool:
-    if route.same_node:
-        return False
-    known_nodes = {route.sender.node, route.receiver.node} - {UNKNOWN}
-    known_builds = {route.sender.build, route.receiver.build} - {UNKNOWN}
-    # Nodes without names differ if their builds do.
-    return len(known_nodes) == 2 or len(known_builds) == 2
+    return None if declared.min_nodes == 1 else Untested(gap, holds=False)

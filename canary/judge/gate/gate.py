@@ -40,7 +40,7 @@ from canary.events import (
 from canary.judge.gate.builds import ComparedBuilds, builds_of
 from canary.judge.gate.call_comparison import CallComparison
 from canary.judge.gate.calls import CallKind
-from canary.judge.gate.crossing import Untested, untested_crossing, untested_nodes
+from canary.judge.gate.crossing import DeclaredNodes, Untested, untested_crossing
 from canary.judge.gate.decision import ANSWERS, Conclusion, Coverage, Decision, Reason, stratum_text
 from canary.judge.gate.evidence import BOUND, LossRange, OpenMessage, Stratum
 from canary.judge.gate.functions import ComparedFunction, Comparison, FunctionComparison, comparison_text
@@ -83,7 +83,7 @@ class Gate:
         latency_tolerance_s: float = TOLERANCE_S,
         nodes: Mapping[CanaryName, str] = {},
         probes: Sequence[ProbeGroup] = (),
-        min_nodes: Mapping[str, int] = {},
+        balanced: Mapping[str, DeclaredNodes] = {},
     ) -> None:
         """Start to compare the build `candidate` with other builds.
 
@@ -97,14 +97,14 @@ class Gate:
             nodes: the configured node of each canary that has one, to attribute its failed attempts to
                 connect.
             probes: those of the plan. Each function that a gate has the time to probe must work.
-            min_nodes: that setting of each shard behind a load balancer, or 0 if it is not set.
+            balanced: the shards behind a load balancer.
         """
         assert detection.tolerated_loss < excluded_loss < 1
         self.candidate = candidate
         self.baseline = baseline
         self.excluded_loss = excluded_loss
         self._builds = builds = ComparedBuilds(candidate, baseline)
-        self._min_nodes = min_nodes
+        self._balanced = balanced
         # The tests
         hypotheses = LossRange(detection.tolerated_loss, excluded_loss)
         self._wrong = WrongCounts()
@@ -275,7 +275,7 @@ class Gate:
         if unreached := self.unreached_text():
             return Reason.NO_CANDIDATE, f"{problem}: {unreached}"
         remedy = "check the name of the build, and that a node runs it"
-        if self._min_nodes:
+        if self._balanced:
             remedy += " and gets test clients from the load balancer"
         return Reason.NO_CANDIDATE, f"{problem}: {remedy}"
 
@@ -316,8 +316,8 @@ class Gate:
         return places
 
     def _untested_crossing(self) -> Untested | None:
-        untested = untested_nodes(self._reached.values())
-        return untested or untested_crossing(self.candidate, self._messages.routes.values(), self._min_nodes)
+        routes = self._messages.routes.values()
+        return untested_crossing(self.candidate, routes, self._balanced, self._reached)
 
     def _decide(self, reason: Reason, text: str, now: float) -> Decision:
         open_results = self._messages.open_results()

@@ -163,16 +163,13 @@ class SpotCheckResult:
         """
         if self.troubles:
             return []
-        paths = [settled.labels for settled in self.settled]
-        # A node that has only accepted sends shows that delivery between nodes works. But it is not fully
-        # tested, so it does not count toward `min_nodes`.
-        accepting = [(path.shard, path.sender.node) for path in paths if not self.min_nodes.get(path.shard)]
-        receiving = [(path.shard, path.receiver.node) for path in paths]
-        found = gaps(accepting + receiving, self.min_nodes)
+        receivers = [(settled.labels.shard, settled.labels.receiver.node) for settled in self.settled]
+        found = gaps(receivers, self.min_nodes)
         if self.failures:
             # The fleet reports a node as untested if no heartbeat has crossed to it. The failures explain
             # that, so it is no gap.
-            return found
+            reached = [replace(event, untested=()) for event in self.reached.values()]
+            return with_reported(found, reached)
         return with_reported(found, self.reached.values())
 
     @property
@@ -187,8 +184,13 @@ class SpotCheckResult:
 
     @property
     def shortages(self) -> list[NodeCoverage]:
-        """The gaps that make the check inconclusive: `min_nodes` is set, or a known node was not tested."""
-        return [gap for gap in self.gaps if gap.min_nodes or forbids_green(gap)]
+        """The gaps that make the check inconclusive."""
+        return [gap for gap in self.gaps if forbids_green(gap)]
+
+    @property
+    def uncrossed(self) -> list[str]:
+        """The shards on which a heartbeat must cross between two nodes, and none has."""
+        return [shard for shard, reached in self.reached.items() if reached.has_crossed is False]
 
     @property
     def delivered(self) -> int:
@@ -228,7 +230,7 @@ class SpotCheckResult:
         is_complete = all(
             checked.state in (FunctionState.OK, FunctionState.UNCHECKED) for checked in self.functions
         )
-        if self.text_health is Health.HEALTHY and (self.shortages or not is_complete):
+        if self.text_health is Health.HEALTHY and (self.shortages or self.uncrossed or not is_complete):
             return Health.INCONCLUSIVE
         return self.text_health
 

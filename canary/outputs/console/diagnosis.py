@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import ORACLE_TEXTS, Activity, Detached, HeartbeatId, Kind, NodeCoverage, Scope
-from canary.judge.coverage import ONE_ACCOUNT, gap_text, gaps_clause, remedy_text
+from canary.judge.coverage import NO_CROSSING, ONE_ACCOUNT, ONE_NODE_HINT, gap_text, gaps_clause, remedy_text
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.probe_results import FunctionState
 from canary.judge.record.results.leading import leading_row
@@ -217,6 +217,10 @@ def _working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
         step = _coverage_step(result, gap, follow_up)
         brief = CheckBriefing(sentences(gap_text(gap), *texts), f"Next: {step[0].lower()}{step[1:]}")
         return Diagnosis(brief, gap=gap)
+    if result.uncrossed:  # the receivers were on several nodes, but never at the same time
+        headline = f"{NO_CROSSING.capitalize()} on {names_text(result.uncrossed)}."
+        next_step = f"Next: check again: {follow_up.again}"
+        return Diagnosis(CheckBriefing(sentences(headline, *texts, ONE_NODE_HINT), next_step))
     if result.gaps:
         texts.insert(0, f"{gaps_clause(result.gaps).capitalize()}.")
     elif result.lacks_pairs:
@@ -232,7 +236,9 @@ def _working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
 
 def _coverage_step(result: SpotCheckResult, gap: NodeCoverage, follow_up: FollowUp) -> str:
     receivers = {one.route.receiver for one in result.settled if one.labels.shard == gap.shard}
-    if len(gap.nodes) < len(receivers):
+    if gap.lacks_crossing and "://" in follow_up.again:
+        return f"{remedy_text(gap)} Without a file, give such a key as in `--set min_nodes=1`."
+    if len(gap.nodes) < max(len(receivers), 2):
         return remedy_text(gap)
     beats = 2 * follow_up.heartbeats_min
     return f"The test clients take turns; --heartbeats {beats} gives them more time. {remedy_text(gap)}"

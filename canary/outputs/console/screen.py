@@ -27,10 +27,11 @@ from canary.events import (
     HeartbeatId,
     Incident,
     IncidentId,
+    NodeCoverage,
     RowState,
 )
 from canary.judge.availability import by_shard, total
-from canary.judge.coverage import beside_incidents, present_gaps, warning_text
+from canary.judge.coverage import beside_incidents, forbids_green, present_gaps, warning_text
 from canary.judge.spotcheck import MatrixPlace
 from canary.lists import number_text
 from canary.outputs.availability import share_text, states_share, unwatched_text
@@ -63,6 +64,7 @@ from canary.outputs.status.agent_status import (
     latency_quantiles,
     overall_state,
     shard_state,
+    with_gaps,
 )
 from canary.outputs.text import (
     clock_text,
@@ -164,13 +166,14 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
     cells = state.readings()
     shards = _shard_states(state)
     functions = state.functions()
-    verdict = _verdict(state, shards, functions, width)
+    gaps = _gaps(state, cells)
+    verdict = _verdict(state, shards, functions, gaps, width)
     head = [
         *_figures(state, width),
         *_own_faults(state),
         *_nodes_down(state),
         *_maintenance(state),
-        *_untested(state, cells, width),
+        *_untested(gaps, width),
         Text(""),
     ]
     # While text fails on a shard, that is why its other functions are not measured.
@@ -203,11 +206,16 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
 
 
 def _verdict(
-    state: ScreenState, shards: _ShardStates, functions: Sequence[FunctionStatus], width: int
+    state: ScreenState,
+    shards: _ShardStates,
+    functions: Sequence[FunctionStatus],
+    gaps: Sequence[NodeCoverage],
+    width: int,
 ) -> list[Text]:
     """Return the overall state, unless the headlines of the incidents show it."""
     shard_words = {shard: word for shard, (word, _) in shards.items()}
     word, sentence = overall_state(state, shard_words, "", functions, _failing_parts())
+    word, sentence = with_gaps(word, sentence, [gap for gap in gaps if forbids_green(gap)])
     if word in (OK, UNKNOWN_STATE) and not shards:
         word, sentence = UNKNOWN_STATE, "No heartbeat was judged yet."
     return [] if word in (PAGE, TICKET) and state.incidents else _verdict_lines(word, sentence, width)
@@ -282,13 +290,17 @@ def _shard_states(state: ScreenState) -> _ShardStates:
     return states
 
 
-def _untested(state: ScreenState, cells: _Cells, width: int) -> Iterator[Text]:
+def _gaps(state: ScreenState, cells: _Cells) -> list[NodeCoverage]:
     if None in state.sessions.values():
-        return  # a canary without a session may reach another node
+        return []  # a canary without a session may reach another node
     nodes = [(cell.shard, node) for cell in cells for node in (cell.sender_node, cell.receiver_node)]
-    for gap in beside_incidents(present_gaps(nodes, state.reached), state.incidents.values()):
-        if gap.shard in state.reach_trends:  # by then each route has had a heartbeat
-            yield from (Text(line, style="bold yellow") for line in wrap(one_line(warning_text(gap)), width))
+    gaps = beside_incidents(present_gaps(nodes, state.reached), state.incidents.values())
+    return [gap for gap in gaps if gap.shard in state.reach_trends]  # by then each route has had a heartbeat
+
+
+def _untested(gaps: Sequence[NodeCoverage], width: int) -> Iterator[Text]:
+    for gap in gaps:
+        yield from (Text(line, style="bold yellow") for line in wrap(one_line(warning_text(gap)), width))
 
 
 def _own_faults(state: ScreenState) -> Iterator[Text]:

@@ -17,6 +17,7 @@ from canary.events import (
     Counted,
     Incident,
     MaintenanceWindow,
+    NodeCoverage,
     Rate,
     Route,
     Tier,
@@ -263,6 +264,9 @@ class AgentStatus(Struct, frozen=True):
     """True if `state` is `unknown` only because the first tests have no result yet."""
     config: str = ""
     """The path of its configuration file."""
+    lacks_nodes: bool = False
+    """True if a known node or the delivery between nodes is not tested, and the configuration does not
+    accept that. `state` is then not `ok`."""
 
     @property
     def place(self) -> str:
@@ -373,10 +377,8 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         state, {shard.name: shard.state for shard in shards}, problem, functions, about.failing_parts
     )
     gaps = gaps_of_canaries((*about.canaries, *about.remote_senders), state.last_nodes, state.reached)
-    if gaps and agent_state == OK:
-        agent_state = UNKNOWN_STATE if any(map(forbids_green, gaps)) else OK
-        clause = one_line(gaps_clause(gaps))
-        text = f"{clause[0].upper()}{clause[1:]}. Otherwise {text[0].lower()}{text[1:]}"
+    agent_state, text = with_gaps(agent_state, text, gaps)
+    lacks_nodes = any(map(forbids_green, gaps)) or any(map(why_not_green, state.reached.values()))
     gaps = beside_incidents(gaps, incidents)
     lasting_gaps = [gap for gap in gaps if not (gap.untested and agent_state == STARTING)]
     with_gap = {gap.shard for gap in gaps}
@@ -420,8 +422,20 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         deliveries=total(recent),
         window_s=state.availability.window_s,
         untested=(*(one_line(warning_text(gap)) for gap in lasting_gaps), *vacancies),
+        lacks_nodes=lacks_nodes,
         **vars(about.coordination),
     )
+
+
+def with_gaps(word: str, text: str, gaps: Sequence[NodeCoverage]) -> tuple[str, str]:
+    """Return the result of `overall_state`, given the shards on which too few nodes are tested."""
+    if not gaps or word != OK:
+        return word, text
+    clause = one_line(gaps_clause(gaps))
+    sentence = f"{clause[0].upper()}{clause[1:]}."
+    if any(map(forbids_green, gaps)):
+        return UNKNOWN_STATE, f"{sentence} No failure is suspected on the tested nodes."
+    return OK, f"{sentence} Otherwise {text[0].lower()}{text[1:]}"
 
 
 def _cell(place: MatrixPlace, reading: CellReading, state: LiveState) -> CellStatus:

@@ -440,7 +440,7 @@ async def test_what_is_not_set_up_is_named_before_any_message(nursery, tmp_path,
 async def test_a_wrong_password_gets_three_attempts_in_twenty_starts_until_a_check_passes(nursery, tmp_path):
     chat = Mattermost()
     chat.password = "another"
-    keys = f'secret_env = "S"\nurl = "{await listen(chat, nursery)}"\n{lines_of("mattermost")}'
+    keys = f'secret_env = "S"\nurl = "{await listen(chat, nursery)}"\nmin_nodes = 1\n{lines_of("mattermost")}'
     (tmp_path / "regions.toml").write_text(f"[shards.chat]\n{keys}")
     for _ in range(20):
         done = await command(canary, tmp_path, "run", "--listen", "none")
@@ -460,6 +460,7 @@ async def test_init_writes_a_healthy_configuration(nursery, tmp_path, name):
     driver, url = Drivers()[name], await listen(chat, nursery)
     options = [f"--set={option.name}={ANSWERS[option.name]}" for option in driver.options]
     options += ["--secret-env=S"] * driver.needs_secret
+    options += ["--set=min_nodes=1"] * (name in ("mattermost", "rocketchat"))  # these name their node
     for words in (["init", url, "--driver", name, *options], ["check"]):
         done = await command(canary, tmp_path, *words)
         assert done.code == 0, done

@@ -138,7 +138,15 @@ def test_a_check_tests_each_node(nodes, limit, seed):
         (4, "min_nodes = 5", True, Health.INCONCLUSIVE, "Only 4 of at least 5 nodes"),
         (3, "min_nodes = 3", False, Health.INCONCLUSIVE, "Delivery between nodes is not shown on chat"),
         (3, "min_nodes = 3", None, Health.INCONCLUSIVE, "Delivery between nodes is not shown on chat"),
-        (1, "", False, Health.HEALTHY, "Delivery between nodes is not shown."),
+        (1, "", True, Health.INCONCLUSIVE, "Delivery between nodes is not tested on chat"),
+        (3, "", False, Health.INCONCLUSIVE, "Delivery between nodes is not shown on chat"),
+        (3, "", None, Health.INCONCLUSIVE, "Delivery between nodes is not shown on chat"),
+        (3, "", True, Health.HEALTHY, "Every delivery was in time"),
+        (3, "unnamed_nodes = true", False, Health.HEALTHY, "Delivery between nodes is not shown."),
+        (3, "unnamed_nodes = true", None, Health.HEALTHY, "Delivery between nodes is not shown."),
+        (3, "unnamed_nodes = true\nmin_nodes = 3", False, Health.HEALTHY, "Delivery between nodes is not"),
+        (1, "unnamed_nodes = true", True, Health.INCONCLUSIVE, "Delivery between nodes is not tested on"),
+        (1, "min_nodes = 1", False, Health.HEALTHY, "Every delivery was in time"),
         (1, "min_nodes = 1", True, Health.HEALTHY, "Every delivery was in time"),
     ],
 )
@@ -146,6 +154,8 @@ def test_the_verdict_begins_with_what_is_not_covered(nodes, line, names_nodes, h
     summary = check([GOOD] * nodes, line, names_nodes=names_nodes)
     assert summary.health is health
     assert summary.diagnosis.startswith(words)
+    if health is Health.INCONCLUSIVE and words.startswith("Delivery"):
+        assert "`min_nodes = 1`" in summary.next_step
 
 
 @pytest.mark.slow

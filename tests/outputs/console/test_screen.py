@@ -144,6 +144,13 @@ def test_the_screen_warns_if_all_canaries_are_on_one_node():
     assert not any(warning in line for line in drawn(state_of(outcome(1))))
 
 
+def test_the_screen_is_not_green_until_a_message_has_crossed_between_nodes():
+    state = state_of(outcome(1))
+    assert "All is well" in words(drawn(state))
+    state.reached["us-east"] = NodesReached("us-east", 3.0, (), 0, has_crossed=False)
+    assert re.match("UNKNOWN Delivery between nodes is not shown", words(drawn(state)))
+
+
 def test_a_page_does_not_call_its_node_untested_or_list_the_functions_that_it_excuses():
     nodes = ("us-east-1", "us-east-2")
     state = state_of(*demonstration(nodes=2, beats=range(8, 23)))

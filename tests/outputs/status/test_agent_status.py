@@ -328,6 +328,20 @@ def test_the_headline_has_the_gap_and_too_few_nodes_are_not_ok():
     assert (few.state, few.text.partition(".")[0]) == ("unknown", "Too few nodes are tested")
 
 
+@pytest.mark.parametrize(("has_crossed", "state"), [(False, "unknown"), (True, "ok"), (None, "ok")])
+def test_on_one_node_the_agent_is_ok_only_if_messages_cross_or_need_not(has_crossed, state):
+    together = [structs.replace(one, node="us-east-1") for one in attached()]
+    reached = NodesReached("us-east", 105.0, ("us-east-1",), 0, has_crossed=has_crossed)
+    found = status_of(
+        *together, *heard(1), Measured(105.0, 1.0, (counted(101.0, Availability(97)),), ()), reached
+    )
+    is_missing = has_crossed is False
+    assert (found.state, found.shards[0].state, found.lacks_nodes) == (state, state, is_missing)
+    assert ("`min_nodes = 1`" in " ".join(found.notes)) == is_missing
+    assert ("is not shown" in found.text) == (not has_crossed)
+    assert ("all is well" in found.text.lower()) != is_missing
+
+
 @pytest.mark.parametrize("lack", [{"untested": ("us-east-3",)}, {"is_searching": True}])
 def test_neither_the_agent_nor_the_shard_is_ok_until_all_nodes_are_tested(lack):
     working = (*attached(), *heard(1), Measured(105.0, 1.0, (counted(101.0, Availability(97)),), ()))

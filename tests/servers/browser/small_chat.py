@@ -71,7 +71,8 @@ class SmallChat:
         self.clients = set()
 
     def config(self, keys: str = LOGIN, secret: bool = True) -> str:
-        shard = f'[shards.chat]\ndriver = "browser"\nurl = "{self.url}"\nbox = "#message"\n{keys}\n'
+        shard = f'[shards.chat]\ndriver = "browser"\nurl = "{self.url}"\nbox = "#message"\n'
+        shard += f"min_nodes = 1\n{keys}\n"
         return f'{shard}secret_env = "CHAT_SECRET"\n' if secret else shard
 
     def answer(self, connection, request):

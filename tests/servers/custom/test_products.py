@@ -115,7 +115,8 @@ def test_ergo_lists_no_channel_of_canary_and_shows_the_members_of_a_given_one(tm
         with watching(chat):
             assert " 322 " not in ask("LIST", "323")
         ask("JOIN #ops", "366")
-        check = partial(run, chat, "check", *chat.addresses, *chat.options, "--set", "room=#ops")
+        settings = "--set=room=#ops", "--set=min_nodes=1"
+        check = partial(run, chat, "check", *chat.addresses, *chat.options, *settings)
         done = check()
         assert (done.code, "also reach ada." in done.stderr) == (0, True), done.stdout + done.stderr
         ask("MODE #ops +i", "MODE #ops")

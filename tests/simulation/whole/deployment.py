@@ -83,6 +83,7 @@ class ShardEntry:
             f'url = "http://{min(self.nodes)}"',
             *([f"canaries = {len(self.nodes)}"] if chat.keys is None else chat.keys),
             f"min_nodes = {len(self.nodes)}" if chat.states_min_nodes else "",
+            "unnamed_nodes = true" if chat.access == "balancer" and not chat.names_nodes else "",
             f"address_per_node = {'false' if chat.access == 'balancer' else 'true'}",
         ]
 
