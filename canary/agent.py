@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
+from itertools import count
 from math import inf
 from pathlib import Path
 from random import Random
@@ -43,6 +44,7 @@ from canary.journal.write_ahead import writing_ahead
 from canary.judge.incident.carry_over import STILL_OPEN
 from canary.judge.watch import Watch, watch_of
 from canary.memory import frozen_heap
+from canary.open_files import make_room
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink
 from canary.outputs.alerts.notifications import NotificationOrigin
@@ -59,8 +61,12 @@ from canary.outputs.web.address import page_url, served_url
 from canary.outputs.web.ports import AgentPorts
 from canary.outputs.web.web_config import tls_for_peers
 from canary.plan import Plan
+from canary.probe_plan import probe_users
 from canary.schedule import USUAL_GAP_S, ScheduledRun
 from canary.supervision import isolated, supervising
+
+FILES_PER_CLIENT = 3
+"""Beside its session, a canary or prober may have a renewal and a call under way."""
 
 View = Callable[[AsyncIterable[Event]], Awaitable[None]]
 """An async function that reads every event of a run, in order. Its argument ends when the run ends. A
@@ -148,23 +154,19 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
     Returns the canaries that have no session at the end, each with the reason.
 
     Raises:
+        TooFewFiles: if the hard limit on open files is too low for the planned canaries.
         JournalError: if the journal cannot be opened.
         EndpointError: if no server can listen at `agent.listen`.
         Unauthorized: if a shard rejects the credentials. Raised inside an exception group.
         WrongProtocol: if a server speaks another protocol than configured. Raised inside an exception group.
     """
-    config = agent.plan.config
+    if isinstance(agent.network, Sockets):
+        agent = replace(agent, plan=_within_open_files(agent.plan, agent.say))
     async with AsyncExitStack() as stack:
         supervisor = stack.enter_context(supervising(agent.say, agent.random))
         journal = _open_journal(stack, agent)
         drivers = await _open_drivers(stack, agent)
-        if agent.journal is not None and agent.traces and (to := config.traces).endpoint is not None:
-            await stack.enter_async_context(
-                exporter_process(
-                    TraceExport(agent.journal, to.endpoint, to.protocol, to.successes, to.short_names),
-                    agent.say_export or agent.say,
-                )
-            )
+        await _export_traces(stack, agent)
         takeover = Takeover()
         if journal is not None:
             takeover = take_over(
@@ -212,6 +214,21 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
     return ending
 
 
+def _within_open_files(plan: Plan, say: Callable[[str], None]) -> Plan:
+    """Raise the limit on open files, and return the plan with only as much of its reserve as fits."""
+    planned = len(plan.canaries) + len(probe_users(plan.probes))
+    fitting = max(make_room(len(plan.canaries)) // FILES_PER_CLIENT - planned, 0)
+    if fitting >= len(plan.reserve):
+        return plan
+    say(
+        f"canary: the hard limit on open files allows only {fitting} more test clients for further nodes; "
+        "raise it with `ulimit -n`, or with `LimitNOFILE` in a systemd unit"
+    )
+    places = {load.shard: count() for load in plan.loads}
+    kept = sorted(plan.reserve, key=lambda canary: next(places[canary.shard]))[:fitting]
+    return replace(plan, reserve=tuple(canary for canary in plan.reserve if canary in kept))
+
+
 async def _watch(
     agent: Agent, fleet: Fleet, own_faults: OwnFaults
 ) -> dict[CanaryName, str] | ExceptionGroup[Exception]:
@@ -228,6 +245,13 @@ async def _watch(
     if agent.scheduled is not None and trio.current_time() >= agent.scheduled.ends_at:
         own_faults.end_unseen(trio.current_time())
     return troubles
+
+
+async def _export_traces(stack: AsyncExitStack, agent: Agent) -> None:
+    to = agent.plan.config.traces
+    if agent.journal is not None and agent.traces and to.endpoint is not None:
+        export = TraceExport(agent.journal, to.endpoint, to.protocol, to.successes, to.short_names)
+        await stack.enter_async_context(exporter_process(export, agent.say_export or agent.say))
 
 
 async def _open_drivers(stack: AsyncExitStack, agent: Agent) -> dict[str, Driver]:

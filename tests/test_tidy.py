@@ -28,7 +28,8 @@ ARROWS = {
     "lists": set(),
     "memory": set(),
     "supervision": {"backoff", "errors"},
-    "http": {"errors", "supervision"},
+    "open_files": {"errors"},
+    "http": {"errors", "open_files", "supervision"},
     "events": set(),
     "functions": set(),
     "recipes": set(),
@@ -54,6 +55,7 @@ ARROWS = {
         "schedule",
     },
     "drivers": {
+        "open_files",
         "lists",
         "recipes",
         "bounded",
@@ -105,6 +107,8 @@ ARROWS = {
         "judge",
     },
     "agent": {
+        "open_files",
+        "probe_plan",
         "schedule",
         "memory",
         "supervision",

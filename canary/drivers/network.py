@@ -40,6 +40,7 @@ from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text, speaks_no_tls, tls_cause
 from canary.errors import UserError
 from canary.events import Canary
+from canary.open_files import as_test_client
 
 AGENT = f"canary-fleet/{package.__version__} (synthetic heartbeats)"
 """The `User-Agent` of all requests."""
@@ -177,7 +178,8 @@ class Sockets:
             connect = partial(self._connect, host, port)
             if self._path is not None and self._proxy_at(host, port) is None:
                 connect = partial(self._path.at(host, port).dial, connect)
-            stream = await connect()
+            with as_test_client():
+                stream = await connect()
             if isinstance(stream, trio.SocketStream):
                 with suppress(OSError):  # the server has reset the connection already
                     reached.address = stream.socket.getpeername()[0]

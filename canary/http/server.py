@@ -14,6 +14,7 @@ from typing import NamedTuple
 import h11
 import trio
 
+from canary.open_files import is_kept_for_alerts
 from canary.supervision import isolated, keep_running, supervising
 
 CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX = 32, 8
@@ -179,6 +180,8 @@ class HttpServer:
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         """Answer the requests on one connection. The caller closes it."""
+        if is_kept_for_alerts(stream.socket.fileno()):
+            return
         try:
             address, local_address = stream.socket.getpeername()[0], stream.socket.getsockname()[0]
         except OSError:

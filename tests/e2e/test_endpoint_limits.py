@@ -1,4 +1,4 @@
-"""Opens idle connections to the HTTP endpoint of a real agent that has few file descriptors."""
+"""A real agent that has few file descriptors."""
 
 import os
 import resource
@@ -9,8 +9,10 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
+from canary.open_files import KEPT_MIN, OWN
+from tests.outputs.receiver import Receiver
 from tests.support.ports import free_port
-from tests.support.proving import canary_running, cluster_running, wait_until
+from tests.support.proving import CANARY, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 
@@ -47,3 +49,20 @@ def test_a_hundred_idle_connections_neither_blind_the_agent_nor_keep_prometheus_
         assert agent.events("stalled") == []
         assert agent.events("detached") == []
         assert httpx.get(f"http://127.0.0.1:{port}/readyz").status_code == 200
+
+
+def test_an_agent_whose_clients_lack_descriptors_still_sends_its_alert(tmp_path):
+    with ExitStack() as stack:
+        cluster = stack.enter_context(
+            cluster_running(tmp_path / "cluster", NET, "--regions", "us-east", "--nodes", 3)
+        )
+        hook = stack.enter_context(Receiver())
+        (url_file := tmp_path / "url").write_text(hook.url)
+        alerts = "[alerts.hook]", 'kind = "slack"', f'url_file = "{url_file}"'
+        config = cluster.config("[agent]", 'void_alarm = "3s"', *alerts)
+        words = ["run", "--config", config, "--journal", tmp_path / "journal.sqlite", "--listen", "none"]
+        # The agent starts, but its sessions and sends do not all fit.
+        limited = "prlimit", f"--nofile=20:{OWN + KEPT_MIN + 6}", CANARY
+        stack.enter_context(canary_running(*words, out=tmp_path / "agent.log", program=limited))
+        hook.wait(lambda _: any(b"Too many open files" in request.body for request in hook.requests))
+        assert "PAGE" in hook.requests[0].json["text"]
