@@ -211,7 +211,7 @@ class _Listener(nullcontext):
 
 
 async def _serve_pages(
-    listener: object, pages: dict[str, Page], say: object, access: object, site: Site
+    listener: object, pages: dict[str, Page], say: object, access: object, site: Site, names: object
 ) -> None:
     machine = this_machine()
     machine.pages, machine.site = pages, site
