@@ -11,6 +11,7 @@ shard), each route gets 0.35 / 6, and each pooled group 0.35 / 7.
 The groups depend on the *aspect* of a kind, which is what its trials test: a send, a session, an arrival.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -205,18 +206,20 @@ def group_names(aspect: Aspect, route: Route) -> tuple[tuple[str, ...], ...]:
 
 def _route_groups(routes: Sequence[Route]) -> list[Group]:
     groups = [Group(("route", route.sender, route.receiver), (route,), 1, single=True) for route in routes]
-    pooled: dict[tuple[str, ...], tuple[Route, ...]] = {}
-    for sender in _senders(routes):
-        pooled["sender", sender] = tuple(route for route in routes if route.sender == sender)
-    for receiver in _receivers(routes):
-        pooled["receiver", receiver] = tuple(route for route in routes if route.receiver == receiver)
-    pooled[("shard",)] = tuple(routes)
-    seen: set[tuple[Route, ...]] = set()
+    pooled: dict[tuple[str, ...], list[Route]] = defaultdict(list)
+    for route in routes:
+        pooled["sender", route.sender].append(route)
+    for route in routes:
+        pooled["receiver", route.receiver].append(route)
+    pooled[("shard",)] = list(routes)
+    # A group with the same routes as an earlier one would be tested twice.
+    names_by_members: dict[tuple[Route, ...], tuple[str, ...]] = {}
     for names, members in pooled.items():
-        # A group with the same routes as an earlier one would be tested twice.
-        if len(members) > 1 and members not in seen:
-            seen.add(members)
-            groups.append(Group(names, members, len(members), single=False))
+        if len(members) > 1:
+            names_by_members.setdefault(tuple(members), names)
+    groups += [
+        Group(names, members, len(members), single=False) for members, names in names_by_members.items()
+    ]
     return groups
 
 

@@ -13,7 +13,7 @@ A simulation has two steps:
 
 from collections.abc import Mapping, Sequence
 from functools import cache, lru_cache
-from math import log
+from math import ceil, log
 from operator import mul
 from random import Random
 from typing import NamedTuple
@@ -22,6 +22,12 @@ from canary.config import Config
 from canary.events import Kind, Route
 from canary.judge.detector.budget import WEIGHTS, Group
 from canary.judge.detector.evidence import HEALTHY, LOSSES, START, Scores, bet
+
+ROUTES_MAX = 10_000
+"""Of more faulty routes, an even sample is simulated, in which each stands for those that are left out.
+
+The groups of several routes then see fewer losses, so the delay is rather too long than too short.
+"""
 
 GroupIndex = int
 """Identifies a group in one `SimulatedLoss`. It is faster to hash than the `Group`."""
@@ -51,6 +57,8 @@ class SimulatedLoss:
         config: Config,
         silence_chances: Mapping[float, float],
     ) -> None:
+        step = ceil(len(routes) / ROUTES_MAX)
+        routes = routes[::step]
         self.share = share
         self.lost = 0
         """Number of lost heartbeats in all simulations."""
@@ -65,7 +73,7 @@ class SimulatedLoss:
         faulty = set(routes)
         groups = [group for group in weights if not group.single or group.routes[0] in faulty]
         self._groups_by_route = _indexes_by_route(routes, groups)
-        self._weights = [weights[group] for group in groups]
+        self._weights = [weights[group] * (step if group.single else 1) for group in groups]
         tolerated = config.detection.tolerated_loss
         self._surprises = [1 / (group.members * tolerated) for group in groups]
         """For each group, 1 / the chance that it loses a heartbeat in a healthy round."""

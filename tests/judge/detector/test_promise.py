@@ -7,8 +7,10 @@ from statistics import mean
 import pytest
 
 from canary.config import Detection
-from canary.events import Tier
+from canary.events import Kind, Route, Tier
+from canary.judge.detector.budget import budget
 from canary.judge.detector.promise import SHARES, Delay, LossExtent, Promise, promises
+from canary.judge.detector.simulated_loss import ROUTES_MAX, SimulatedLoss
 from canary.plan import make_plan
 from tests.support.clockwork import Clockwork, Missing, Rig, grid, independently, one_route, rounds_to_page
 from tests.support.plan_configs import config, shard
@@ -36,6 +38,16 @@ def test_each_loss_rate_has_delays_for_one_route_one_sender_and_all_routes(demo:
     ]
     for one in demo.flagged:
         assert one.suspect.mean_s < one.page.mean_s < one.page.nine_of_ten_s
+
+
+def test_a_sample_of_many_routes_gives_a_delay_near_that_of_all() -> None:
+    def page_s(senders: int) -> float:
+        routes = [Route(f"s{sender}", f"r{receiver}") for sender in range(senders) for receiver in range(101)]
+        weights = budget(Kind.UNDELIVERED, DEMO.config.detection, {"a": routes})["a"]
+        return SimulatedLoss(routes, 0.66, weights, DEMO.config, {1.0: 0.001}).simulate(Random(0)).page_s
+
+    assert 99 * 101 <= ROUTES_MAX < 100 * 101
+    assert page_s(100) == pytest.approx(page_s(99), abs=DEMO.config.heartbeat.period_s)
 
 
 @pytest.mark.parametrize(("tolerated", "smallest"), [(0.007, 0.01), (0.009, 0.05), (0.01, 0.05), (0.05, 0.2)])
