@@ -31,6 +31,7 @@ from canary.drivers import (
     WrongProtocol,
 )
 from canary.drivers.codes import TIMEOUT, http_code
+from canary.drivers.front_door import Challenged, challenge_in, reject_cached
 from canary.drivers.lenient_json import read_json
 from canary.drivers.net.identity import IDENTITY
 from canary.drivers.net.tracing import is_recording, record_answer, stage, trace_headers
@@ -223,11 +224,11 @@ class Calls:
     async def look(self, asker: Canary, request: httpx.Request) -> httpx.Response:
         """Send the request of a lookup, and return the answer, whatever its status.
 
-        Raises LookFailed if there is none.
+        Raises LookFailed if there is none, or only an old one from a cache.
         """
         request.extensions[REPEATABLE] = True
         try:
-            return await self._exchange(asker, request)
+            response = await self._exchange(asker, request)
         except httpx.RequestError as error:
             failure = LookImpossible if own_fault(error) else LookFailed
             raise failure(f"no answer from {asker.url}: {error_text(error)}") from error
@@ -235,6 +236,8 @@ class Calls:
             raise LookFailed(
                 f"no answer from {asker.url} within {call_limit_s():g} s", code=TIMEOUT
             ) from None
+        reject_cached(response)
+        return response
 
     async def _exchange(self, canary: Canary, request: httpx.Request) -> httpx.Response:
         """Send a request over the canary's connections, and return the answer with its complete body.
@@ -265,10 +268,12 @@ class Calls:
                     if "set-cookie" in response.headers:
                         self._keep_cookies(canary, response)
                     _reject_redirect(response)
+                    if challenge := challenge_in(canary.url, response.status_code, response.headers):
+                        raise challenge
                     return _ReadResponse(response, await read_body(response, ANSWER_BYTES_MAX))
                 finally:
                     await stream.aclose()
-        except (httpx.RequestError, trio.TooSlowError, Redirected):
+        except (httpx.RequestError, trio.TooSlowError, Redirected, Challenged):
             raise
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer
             raise httpx.RemoteProtocolError(f"its answer is invalid: {error_text(error)}") from error

@@ -33,6 +33,7 @@ from websockets.uri import parse_uri
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
 from canary.drivers.codes import TIMEOUT, is_closed_by_us
+from canary.drivers.front_door import challenge_in
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.frames import Binary, FrameReader, SkippedFrame
 from canary.drivers.net.identity import IDENTITY
@@ -235,6 +236,11 @@ def raise_if_bug(link: Link) -> None:
         raise failure
 
 
+def _headers_of(response: Response) -> httpx.Headers:
+    fields = response.headers.raw_items()
+    return httpx.Headers([(name.encode(), value.encode(errors="replace")) for name, value in fields], "utf-8")
+
+
 def _discard(message: object, arrival: Arrival) -> None:
     """Ignore a message. This replaces the function given to `listen` after the connection was closed."""
 
@@ -290,9 +296,7 @@ class DatedConnection:
     @property
     def headers(self) -> httpx.Headers:
         """The headers of `response`."""
-        fields = self.response.headers.raw_items() if self.response else ()
-        encoded = [(name.encode(), value.encode(errors="replace")) for name, value in fields]
-        return httpx.Headers(encoded, "utf-8")
+        return _headers_of(self.response) if self.response else httpx.Headers()
 
     async def handshake(
         self, additional_headers: Mapping[str, str] | None = None, user_agent_header: str | None = None
@@ -582,7 +586,8 @@ def _handshake_error(error: Exception, url: str, chat: str, refusal: Refusal) ->
         response = error.response
         if response.status_code in REDIRECTS and (targets := response.headers.get_all("Location")):
             return WrongProtocol(redirect_text(url, targets[0]))
-        return refusal(response.status_code, bytes(response.body or b""))
+        challenge = challenge_in(url, response.status_code, _headers_of(response))
+        return challenge or refusal(response.status_code, bytes(response.body or b""))
     if client_rejection(error):
         return no_answer(error, url, chat)
     if isinstance(error, trio.TooSlowError):

@@ -16,6 +16,7 @@ from canary.drivers import (
     AttachError,
     DriverError,
     LookFailed,
+    LookImpossible,
     SendRefused,
     SendUnanswered,
     Unreachable,
@@ -124,6 +125,31 @@ async def test_a_redirect_is_reported_with_its_target_and_not_followed(serve, ca
             "configure the address of the chat itself"
         )
     }
+
+
+@pytest.mark.parametrize(
+    ("status", "header"),
+    [("403 Forbidden", "CF-Mitigated: challenge"), ("202 Accepted", "x-amzn-waf-action: challenge")],
+)
+async def test_a_challenge_for_bots_is_no_refused_login_and_no_accepted_send(serve, calls, status, header):
+    attaching, sending, looking = await errors(calls, await serve(answer(b"<html>", status, header)))
+    assert isinstance(attaching, Unreachable)
+    assert isinstance(sending, SendRefused)
+    assert isinstance(looking, LookFailed)
+    assert "challenges canary as a bot" in str(attaching)
+
+
+@pytest.mark.parametrize("headers", [["Age: 3"], ["X-Cache-Status: HIT"], ["X-Cache: Hit from cloudfront"]])
+async def test_an_old_copy_from_a_cache_answers_no_lookup(serve, calls, headers):
+    there = await serve(answer(b"[]", "200 OK", *headers))
+    with pytest.raises(LookImpossible, match="a cache in front of"):
+        await calls.look(there, calls.request(there, "GET", "/x"))
+
+
+@pytest.mark.parametrize("headers", [["Age: 1", "X-Cache: HIT"], ["X-Cache: MISS"], ["Age: many"]])
+async def test_a_fresh_answer_through_a_cache_counts(serve, calls, headers):
+    there = await serve(answer(b"[]", "200 OK", *headers))
+    assert (await calls.look(there, calls.request(there, "GET", "/x"))).content == b"[]"
 
 
 async def test_an_answer_to_a_heartbeat_has_the_time_at_which_it_was_complete(autojump_clock):

@@ -310,3 +310,13 @@ async def test_an_unexpected_error_is_shown_without_its_text(odd, canary):
     odd.tls = tls
     with pytest.raises(AttachError, match=r"opened no websocket: LookupError in the websocket library$"):
         await open_and_close(opened(odd, "https://chat"))
+
+
+async def test_a_challenged_handshake_is_no_refused_login(odd, odd_driver, canary):
+    async def challenge(stream):
+        await stream.receive_some()
+        await stream.send_all(b"HTTP/1.1 403 No\r\ncf-mitigated: challenge\r\nContent-Length: 0\r\n\r\n")
+
+    odd.websocket = challenge
+    with pytest.raises(Unreachable, match="challenges canary as a bot"):
+        await open_and_close(odd_driver.attach(canary))

@@ -14,6 +14,7 @@ from canary.drivers.codes import CLOSED, CodedError, code_of
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings.sse import EventReader
 from canary.drivers.custom.web.background import BackgroundTasks
+from canary.drivers.front_door import challenge_in
 from canary.drivers.logins import limit_in
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.http1 import AnswerReader, Head, request_bytes
@@ -154,6 +155,8 @@ class EventStream:
             record_answer(head.status, self.headers, is_stream=head.status == 200)
         if _is_redirect(head):
             return httpx.Response(head.status, headers=self.headers, request=request)
+        if challenge := challenge_in(url, head.status, self.headers):
+            raise challenge
         _require_stream(head, self._other_body, refusal)
         return None
 
