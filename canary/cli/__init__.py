@@ -91,6 +91,9 @@ def main() -> None:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
     ignore_invalid_numbers(os.environ, lambda line: click.echo(f"canary: {line}", err=True))
+    # Browsers accept longer headers in a handshake, and more of them, than websockets does by default.
+    os.environ.setdefault("WEBSOCKETS_MAX_LINE_LENGTH", "102400")
+    os.environ.setdefault("WEBSOCKETS_MAX_NUM_HEADERS", "1024")
     try:
         with exit_if_output_is_lost():  # of --help
             cli()

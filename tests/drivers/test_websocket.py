@@ -320,3 +320,24 @@ async def test_a_challenged_handshake_is_no_refused_login(odd, odd_driver, canar
     odd.websocket = challenge
     with pytest.raises(Unreachable, match="challenges canary as a bot"):
         await open_and_close(odd_driver.attach(canary))
+
+
+@pytest.mark.parametrize("fold", [b"\r\n ", b"\n\t  "])
+@pytest.mark.parametrize("part_bytes", [1, 10_000])
+async def test_a_header_that_is_folded_over_lines_is_read_as_one(nursery, fold, part_bytes):
+    async def accept(stream):
+        server = ServerProtocol()
+        server.receive_data(await stream.receive_some())
+        response = server.accept(*server.events_received())
+        response.headers["Policy"] = "first;FOLDsecond"
+        answer = response.serialize().replace(b"FOLD", fold) + b"\x81\x03a\n "
+        for start in range(0, len(answer), part_bytes):
+            await stream.send_all(answer[start : start + part_bytes])
+            await trio.lowlevel.checkpoint()
+        await stream.receive_some()
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, accept, [listener])
+    async with opened(Sockets(), f"http://127.0.0.1:{listener.socket.getsockname()[1]}") as websocket:
+        assert websocket.headers["policy"] == "first; second"
+        assert (await websocket.receive())[0] == b"a\n "

@@ -5,8 +5,12 @@ much as the rest of the way to the judge. It gets the handshake, control frames,
 and all that breaks the protocol. The tests compare the result with the library's own client.
 """
 
+import re
+
 from websockets.client import ClientProtocol
 from websockets.protocol import Event, State
+
+from canary.drivers.net.http1 import HEAD_BYTES_MAX
 
 WHOLE = (0x81, 0x82)
 """The first byte of a text or binary message in one frame: RFC 6455, section 5.2."""
@@ -14,7 +18,9 @@ VALID = frozenset(fin | opcode for fin in (0, 0x80) for opcode in (0, 1, 2, 8, 9
 """The first bytes of all frames that the RFC defines."""
 CONTROL = 0x08
 """The bit that control frames have in their first byte."""
-HEAD_END = b"\r\n\r\n"
+HEAD_END = re.compile(rb"\n\r?\n")
+FOLD = re.compile(rb"\r?\n[ \t]+")
+"""Continues a header on the next line. Browsers read it as a space, and the library refuses it."""
 SKIPPED_BYTES_MAX = 100 * 2**20
 """A message up to this size is skipped if it is too large to read, because the chat's own clients accept it.
 It is the default limit of `ws`, their websocket library in Node.js. A larger one ends the connection."""
@@ -43,6 +49,7 @@ class FrameReader:
 
     __slots__ = (
         "_bytes_max",
+        "_has_head",
         "_is_in_message",
         "_is_left_to_library",
         "_message_bytes",
@@ -57,9 +64,10 @@ class FrameReader:
         self._protocol = protocol
         self._bytes_max = bytes_max
         self._rest = b""
-        """The beginning of a frame. During the handshake, the last bytes that the library already has."""
+        """The beginning of a frame."""
         self._more = bytearray()
-        """What arrived of this frame later."""
+        """What arrived of this frame later. At first, the unfinished head of the handshake's answer."""
+        self._has_head = False
         self._missing = 0
         """The number of bytes that this frame still needs. 0 if that is not known."""
         self._is_in_message = False
@@ -94,7 +102,7 @@ class FrameReader:
 
         The package `websockets` then determines how the websocket was closed.
         """
-        if self._rest and self._protocol.state is not State.CONNECTING:
+        if self._rest or self._more:
             self._protocol.receive_data(b"".join((self._rest, self._more)))
         self._rest = b""
         self._protocol.receive_eof()
@@ -146,15 +154,16 @@ class FrameReader:
 
     def _feed_handshake(self, data: bytes) -> list[bytes | Event]:
         # Frames may follow the answer in the same read.
-        known = len(self._rest)
-        joined = self._rest + data
-        end = joined.find(HEAD_END)
-        if end < 0:
-            self._rest = joined[1 - len(HEAD_END) :]
+        if self._has_head:
             return self._feed_library(data)
-        self._rest = b""
-        end += len(HEAD_END) - known
-        return self._feed_library(data[:end]) + self._split(data[end:])
+        self._more += data
+        end = HEAD_END.search(self._more, max(0, len(self._more) - len(data) - 3))
+        if end is None and b"HTTP/".startswith(self._more[:5]) and len(self._more) <= HEAD_BYTES_MAX:
+            return []
+        received, head_bytes = bytes(self._more), end.end() if end else len(self._more)
+        self._has_head = True
+        self._more.clear()
+        return self._feed_library(FOLD.sub(b" ", received[:head_bytes])) + self._split(received[head_bytes:])
 
     def _feed_library(self, data: bytes) -> list[bytes | Event]:
         self._protocol.receive_data(data)
