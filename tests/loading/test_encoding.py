@@ -12,27 +12,17 @@ TEXT = 'fleet = "zürich"\n# \U0001f426\n'
 
 @pytest.mark.parametrize(
     "data",
-    [
-        TEXT.encode(),
-        codecs.BOM_UTF8 + TEXT.encode(),
-        TEXT.replace("\n", "\r\n").encode(),
-        codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
-        codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
-        TEXT.encode("utf-16-le"),
-        TEXT.encode("utf-16-be"),
-    ],
-    ids=[
-        "UTF-8",
-        "with a mark",
-        "CRLF",
-        "UTF-16",
-        "UTF-16 big endian",
-        "without a mark",
-        "big endian without a mark",
-    ],
+    [TEXT.encode(), codecs.BOM_UTF8 + TEXT.encode(), TEXT.replace("\n", "\r\n").encode()],
+    ids=["plain", "with a mark", "CRLF"],
 )
-def test_a_text_file_is_read_in_every_encoding_that_it_declares(data):
+def test_utf_8_is_read_as_editors_save_it(data):
     assert decode(data) == TEXT
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
+def test_utf_16_is_rejected_with_the_remedy(encoding):
+    with pytest.raises(ValueError, match="save the file as UTF-8"):
+        decode("fleet = 'a'".encode(encoding))
 
 
 def test_a_legacy_encoding_is_rejected_with_its_line_and_the_remedy():
