@@ -8,6 +8,7 @@ import httpx
 
 ZLIB_PACKINGS = ("gzip", "x-gzip", "deflate")
 """Some proxies use these without being asked."""
+GZIP_OR_ZLIB = zlib.MAX_WBITS | 32
 PACKINGS = (*ZLIB_PACKINGS, "br", "zstd", "compress")
 """Any other `Content-Encoding`, such as `utf-8`, is ignored, as browsers ignore it."""
 
@@ -31,17 +32,9 @@ async def read_body(response: httpx.Response, bytes_max: int) -> bytes:
             f"its answer is packed as {', '.join(packings)}, which was not asked for"
         )
     try:
-        return zlib.decompressobj(_zlib_format(packings[0], body)).decompress(body, bytes_max + 1)
+        return zlib.decompressobj(GZIP_OR_ZLIB).decompress(body, bytes_max + 1)
     except zlib.error as error:
         raise httpx.RemoteProtocolError(f"its answer is invalid: {error}") from error
-
-
-def _zlib_format(packing: str, body: bytes) -> int:
-    # Some servers send `deflate` without the header of zlib, whose two bytes are a multiple of 31 (RFC 1950).
-    has_zlib_header = int.from_bytes(body[:2]) % 31 == 0 and body[:1] in b"\x08\x18\x28\x38\x48\x58\x68\x78"
-    if packing == "deflate" and not has_zlib_header and not body.startswith(b"\x1f\x8b"):
-        return -zlib.MAX_WBITS
-    return zlib.MAX_WBITS | 32  # gzip or zlib
 
 
 def text_fields(body: bytes, name: str, count_max: int) -> list[str]:

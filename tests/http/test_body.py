@@ -5,7 +5,6 @@ the server.
 import gzip
 import zlib
 from collections.abc import AsyncIterator
-from functools import partial
 from random import Random
 
 import httpx
@@ -49,7 +48,6 @@ async def read(body: Body, packing: str | None = None) -> bytes:
         ("identity", bytes),
         ("GZIP", gzip.compress),
         ("deflate", zlib.compress),
-        ("deflate", partial(zlib.compress, wbits=-15)),
         ("", bytes),
         ("UTF-8", bytes),
         ("identity, x-gzip", gzip.compress),
