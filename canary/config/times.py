@@ -1,8 +1,8 @@
 """Reads times of day, weekdays and time zones as people, cron and Alertmanager write them.
 
 Examples: "2:30 pm", "Sat", "monday:friday".
-Time zones have the names of the tz database, such as `Europe/Berlin`; the error for another spelling suggests
-one. Also finds the moments at which recurring maintenance begins.
+Time zones have the names of the tz database, such as `Europe/Berlin`.
+Also finds the moments at which recurring maintenance begins.
 """
 
 import re
@@ -33,36 +33,6 @@ RANGE_SIGN = re.compile(r"\s*(?:[-:\u2013]|\.\.|\bto\b)\s*")
 
 GROUPS = {"weekday": "mon-fri", "weekend": "sat-sun", "daily": "mon-sun", "*": "mon-sun"}
 
-ABBREVIATIONS = {
-    "CEST MEZ MESZ": "Europe/Berlin",
-    "EEST": "Europe/Athens",
-    "WEST": "Europe/Lisbon",
-    "BST": "Europe/London Asia/Dhaka",
-    "MSK": "Europe/Moscow",
-    "IST": "Asia/Kolkata Europe/Dublin Asia/Jerusalem",
-    "JST": "Asia/Tokyo",
-    "KST": "Asia/Seoul",
-    "SGT": "Asia/Singapore",
-    "HKT": "Asia/Hong_Kong",
-    "AEST AEDT": "Australia/Sydney Australia/Brisbane",
-    "NZST NZDT": "Pacific/Auckland",
-    "ET EDT": "America/New_York",
-    "CT CST CDT": "America/Chicago Asia/Shanghai",
-    "MT MDT": "America/Denver",
-    "PT PST PDT": "America/Los_Angeles",
-    "BRT": "America/Sao_Paulo",
-}
-"""Usual abbreviations -> the zones that they may mean.
-
-They are not accepted: most are ambiguous, or apply to half of the year.
-"""
-
-OFFSET = re.compile(r"(?:UTC|GMT)?\s*([+-])(\d\d?)(?::?00)?", re.ASCII | re.IGNORECASE)
-"""An offset of whole hours.
-
-It is not accepted, because `UTC+2` is east of Greenwich for people and west of it in the variable TZ.
-"""
-
 
 def time_of_day(text: str) -> time:
     """Convert a text such as "02:30", "2:30", "14:00:00" or "2 pm" to a time.
@@ -88,8 +58,7 @@ def time_zone(name: str) -> tzinfo:
     """Return the time zone with this name, such as `Europe/Berlin`.
 
     Case does not matter, and a space may replace `_`. A colon may precede the name, as in the variable TZ.
-    `UTC` also works on a machine without a tz database. Raises ValueError if there is no such zone, with a
-    suggestion where one is certain.
+    `UTC` also works on a machine without a tz database. Raises ValueError if there is no such zone.
     """
     plain = name.strip().removeprefix(":").replace(" ", "_")
     if plain.upper() in ("UTC", "Z"):
@@ -99,37 +68,11 @@ def time_zone(name: str) -> tzinfo:
     known = {zone.lower(): zone for zone in available_timezones()}
     if plain.lower() in known:
         return ZoneInfo(known[plain.lower()])
-    if not known:
-        remedy = "this machine has no tz database: install the package tzdata, or write UTC"
-    elif (offset := OFFSET.fullmatch(name.strip())) and (fixed := known.get(_fixed_zone(offset))):
-        remedy = (
-            f'name a place, like "Europe/Berlin", or write "{fixed}", in which the sign is reversed, '
-            "for this offset all year"
-        )
-    elif meant := _meant_zones(plain.lower(), known):
-        remedy = f"did you mean {' or '.join(f'`{zone}`' for zone in meant)}?"
+    if known:
+        remedy = 'name a place of the tz database, like "Europe/Berlin", or write "UTC"'
     else:
-        remedy = 'write it like "Europe/Berlin" or "UTC"'
+        remedy = "this machine has no tz database: install the package tzdata, or write UTC"
     raise ValueError(f'"{name}" is not a known time zone; {remedy}')
-
-
-def _fixed_zone(offset: re.Match[str]) -> str:
-    sign, hours = offset.groups()
-    reversed_sign = "-" if sign == "+" else "+"
-    return f"etc/gmt{reversed_sign}{int(hours)}"
-
-
-def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
-    # Only the names of cities are compared: similar abbreviations or offsets are hours apart.
-    for abbreviations, zones in ABBREVIATIONS.items():
-        if name.upper() in abbreviations.split():
-            return zones.split()
-    area, _, city = name.rpartition("/")
-    places = {key: zone for key, zone in sorted(known.items()) if "/" in key and not key.startswith("etc/")}
-    if with_same_city := [zone for key, zone in places.items() if key.endswith(f"/{city}")]:
-        return with_same_city
-    cities = {key.rpartition("/")[2]: zone for key, zone in places.items() if key.startswith(f"{area}/")}
-    return [cities[close] for close in get_close_matches(city, cities, 1, 0.8)]
 
 
 def moment(text: str, now_wall: float) -> float:

@@ -68,7 +68,8 @@ def test_maintenance_may_begin_at_any_minute_and_last_half_a_day():
         (
             "Europe/Berlin",
             "Europe/Berln",
-            'time_zone: "Europe/Berln" is not a known time zone; did you mean `Europe/Berlin`?',
+            'time_zone: "Europe/Berln" is not a known time zone; name a place of the tz database, '
+            'like "Europe/Berlin", or write "UTC"',
         ),
         ('why = "update of the database"\n', "", "why: missing"),
         ("update of the database", "", "why: is empty"),

@@ -1,4 +1,3 @@
-import re
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -13,18 +12,11 @@ def test_a_time_zone_is_found_by_its_name():
 
 
 @pytest.mark.parametrize(
-    "name", ["Europe", "../etc/passwd", "/etc/localtime", "CET+1", "UTC+2", "berlin", "\0"]
+    "name", ["Europe", "../etc/passwd", "/etc/localtime", "CET+1", "UTC+2", "berlin", "IST", "\0"]
 )
 def test_an_unknown_time_zone_is_one_error(name: str):
-    with pytest.raises(ValueError, match="is not a known time zone"):
+    with pytest.raises(ValueError, match=r'is not a known time zone; .* like "Europe/Berlin"'):
         time_zone(name)
-
-
-def test_the_error_shows_how_to_write_a_time_zone():
-    with pytest.raises(ValueError, match=r'; write it like "Europe/Berlin" or "UTC"$'):
-        time_zone("2")
-    with pytest.raises(ValueError, match=r"; did you mean `Europe/Berlin`\?$"):
-        time_zone("Europe/Berln")
 
 
 def test_a_machine_without_a_tz_database_has_only_utc_and_the_error_names_the_package(monkeypatch):
@@ -40,24 +32,3 @@ def test_a_machine_without_a_tz_database_has_only_utc_and_the_error_names_the_pa
 )
 def test_case_and_spaces_do_not_matter(written: str, name: str):
     assert str(time_zone(written)) == name
-
-
-@pytest.mark.parametrize(
-    ("written", "remedy"),
-    [
-        ("CEST", "mean `Europe/Berlin`?"),
-        ("IST", "mean `Asia/Kolkata` or `Europe/Dublin` or"),
-        ("Tokyo", "mean `Asia/Tokyo`?"),
-        ("UTC+2", '"Etc/GMT-2"'),
-        ("-05:00", '"Etc/GMT+5"'),
-        *((name, "write it like") for name in ("+05:30", "Asia/Mumbai", "AWST", "Etc/GMT+15", "Local")),
-    ],
-)
-def test_a_suggestion_is_right_or_missing(written: str, remedy: str):
-    with pytest.raises(ValueError, match=re.escape(remedy)):
-        time_zone(written)
-
-
-def test_every_suggested_zone_exists():
-    for zone in " ".join(times.ABBREVIATIONS.values()).split():
-        assert str(time_zone(zone)) == zone
