@@ -46,6 +46,8 @@ T = TypeVar("T")
 REGIONS_FROM = 200
 """Heartbeats that are read to find the regions of an agent: more than its senders send in one period."""
 
+TRACE_ID = re.compile("[0-9a-f]{32}")
+
 _ONLY = {None: "", True: "failed AND", False: "NOT failed AND"}
 
 
@@ -218,6 +220,8 @@ class Follower:
     def _heartbeat_of(self, trace: str) -> str | None:
         # The trace id is computed from the heartbeat id and cannot be reversed, so this scans all ids: a
         # second for half a million.
+        if not TRACE_ID.fullmatch(trace):
+            return None
         names = self._database.query("SELECT DISTINCT heartbeat FROM heartbeats ORDER BY position DESC")
         return next((name for (name,) in names if trace_id(HeartbeatId(name)) == trace), None)
 
@@ -372,7 +376,7 @@ class Follower:
         `name` is the id of one of them, of the round, or of its trace.
         """
         trace = trace_id(HeartbeatId(f"{name}.")) if "." in name else name.lower()
-        is_id = re.fullmatch("[0-9a-f]{32}", trace)
+        is_id = TRACE_ID.fullmatch(trace)
         return self._probes("trace = ? ORDER BY position", bytes.fromhex(trace)) if is_id else []
 
     def _probes(self, condition: str, *values: object) -> list[ProbeRow]:
