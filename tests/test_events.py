@@ -2,7 +2,6 @@
 
 import re
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -14,12 +13,10 @@ from canary.events import (
     Delayed,
     End,
     EventHandlers,
-    Excuse,
     Heartbeat,
     HeartbeatId,
     Labels,
     Rate,
-    Skipped,
     Stalled,
     Verdict,
 )
@@ -86,10 +83,3 @@ def test_event_handlers_ignore_the_types_that_they_do_not_have():
 def test_two_nodes_without_a_name_are_not_the_same_node(node, is_same):
     end = End("here", node, "b1")
     assert Labels("chat", end, end).same_node is is_same
-
-
-def test_records_of_earlier_versions_get_the_field_that_their_reason_stood_for():
-    skipped = b'{"sender":"a","seq":1,"due_at":1,"at":1,"reason":"%s"}'
-    reasons = (b"no session", b"the agent was late", b"something else")
-    causes = [msgspec.json.decode(skipped % reason, type=Skipped).cause for reason in reasons]
-    assert causes == [Excuse.NO_SESSION, Excuse.AGENT_LATE, None]

@@ -107,7 +107,7 @@ class Rule(Struct, frozen=True, gc=False):
     sender_nodes: tuple[str, ...] = ()
     """The nodes that accepted the messages that failed, sorted.
 
-    Empty if the rule has no condition, if the nodes have no names, and in records of earlier versions."""
+    Empty if the rule has no condition, or if the nodes have no names."""
     receiver_nodes: tuple[str, ...] = ()
     """The same for the nodes of the receivers."""
 

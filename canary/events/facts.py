@@ -1,7 +1,6 @@
 """Facts: what the fleet observed about sends, sessions, lookups, probes and the agent itself."""
 
 from msgspec import UNSET, Struct, UnsetType
-from msgspec.structs import force_setattr
 
 from canary.events.attempts import Attempted
 from canary.events.errors import ErrorCode
@@ -92,12 +91,6 @@ NO_SESSION = "no session"
 AGENT_LATE = "the agent was late"
 """Two reasons of `Skipped`."""
 
-_EXCUSES_IN_OLD_RECORDS = {"no session": Excuse.NO_SESSION, "the agent was late": Excuse.AGENT_LATE}
-"""The journals of earlier versions have a `reason` and no `cause`.
-
-These texts stay, also if the reasons are reworded.
-"""
-
 
 class Skipped(Struct, frozen=True, gc=False):
     """The event that a due heartbeat was not sent, for example because its sender had no connection.
@@ -113,10 +106,6 @@ class Skipped(Struct, frozen=True, gc=False):
     reason: str
     cause: Excuse | None = None
     """None for any other cause."""
-
-    def __post_init__(self) -> None:
-        if self.cause is None:
-            force_setattr(self, "cause", _EXCUSES_IN_OLD_RECORDS.get(self.reason))
 
 
 class Acked(Struct, frozen=True, gc=False):
@@ -364,9 +353,7 @@ class Stalled(Struct, frozen=True, gc=False):
     lasted_s: float
     reason: str = "the agent stalled"
     cause: StallCause | None = None
-    """None for any other cause, such as a fault of this machine's network, and in records of earlier
-    versions.
-    """
+    """None for any other cause, such as a fault of this machine's network."""
 
 
 class Delayed(Struct, frozen=True, gc=False):

@@ -96,9 +96,7 @@ class Shape(Struct, frozen=True, gc=False, cache_hash=True):
     """
 
     channel: str = ""
-    """The channel that carries the heartbeat, as `type:id`. Empty in records from versions that had one
-    channel per shard.
-    """
+    """The channel that carries the heartbeat, as `type:id`. Empty stands for the shard's first channel."""
     size: str = "small"
     """`small`, or `large`: the chat's event for the message is larger than 4096 bytes."""
     text: str = "ascii"

@@ -7,7 +7,7 @@ and sent to people. If it has grouped several, the incident lists each as a `Fun
 from typing import Any, Self, TypeVar
 
 from msgspec import Struct
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import replace
 
 from canary.events.alarms import (
     APART_S,
@@ -68,10 +68,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     reason: str = ""
     """The most frequent error text of the shard or of the connection to it. Empty if there was none."""
     counted_wall: float = 0.0
-    """The time up to which the rates of scope and lookups are counted.
-
-    0 in records of versions that did not store it.
-    """
+    """The time up to which the rates of scope and lookups are counted. 0 before the first count."""
     deliveries: Rate = Rate(0, 0)
     """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the
     mean share.
@@ -107,9 +104,10 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """
     worst: Rate = Rate(0, 0)
     """As `deliveries`, for the worst stretch between two changes of the share. It is at least `current` and
-    `deliveries`. Its total is 0 in records of earlier versions."""
+    `deliveries`. Its total is 0 if it was not measured."""
     last_failure_wall: float | None = None
-    """When the last failure so far was due. None in records of earlier versions."""
+    """When the last failure so far was due. None until the judge has first evaluated it. An old record that
+    lacks this time gets `resolved_wall`, or else `counted_wall`."""
     recovering: Recovering | None = None
     """Set while it is open and the failure has stopped. A relapse and the resolution set it to None."""
     escalations: int = 0
@@ -132,10 +130,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     users: FailingUsers | None = None
     """Set if the failure affects certain test accounts, whichever node they use."""
     episodes: tuple[Episode, ...] = ()
-    """What has failed, in the order of time: the first episode and the latest ones.
-
-    Empty in records of earlier versions.
-    """
+    """What has failed, in the order of time: the first episode and the latest ones."""
     restarting: tuple[str, ...] = ()
     """The nodes that keep dropping out and returning; `unknown` for one without a name. Such an incident is a
     ticket, and has no scope."""
@@ -169,7 +164,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     may_have_ended_later: bool = False
     """True if it may have gone on after its last failed test, because the agent stalled then."""
     measured: tuple[ShardResults, ...] = ()
-    """The test results that alerts show. Empty in `parts`, and in records of earlier versions."""
+    """The test results that alerts show. Empty in `parts`."""
     sessions: int = 0
     """How many sessions the test clients hold on its shards."""
     vacant_nodes: Rate = Rate(0, 0)
@@ -240,13 +235,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
 
     @property
     def ended_wall(self) -> float | None:
-        """When the failure ended, or None while it `is_failing`.
-
-        Records of earlier versions have only their resolution.
-        """
-        if self.is_failing:
-            return None
-        return self.last_failure_wall or self.resolved_wall
+        """When the failure ended, or None while it `is_failing`."""
+        return None if self.is_failing else self.last_failure_wall
 
     @property
     def since_wall(self) -> float:
@@ -259,7 +249,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     @property
     def duration_s(self) -> float:
         """The time from its first failure to its last one so far."""
-        end_wall = self.last_failure_wall or self.resolved_wall or self.counted_wall
+        end_wall = self.last_failure_wall or self.counted_wall
         return max(end_wall - self.onset_wall, 0.0)
 
     @property
@@ -309,14 +299,14 @@ class Incident(FailureRecord, frozen=True, gc=False):
     maintenance: str = ""
     """The reason of the maintenance that has held back the alert about its last change. Else empty."""
     paged_wall: float | None = None
-    """When its first alert was due. None if maintenance held it back, and in records of earlier versions."""
+    """When its first alert was due. None if maintenance held it back."""
     parts: tuple[FunctionPart, ...] = ()
     """The record of each function, the leading one first, also of those that have ended. Empty if it has only
     one, so read `by_function` instead."""
     by_shard: tuple["Incident", ...] = ()
     """The incidents that each shard would have if it were alone. Empty unless a destination has `shards`."""
     traced_as: str = ""
-    """The `canary.incident` of its traces in `trace_region`. Empty in records of earlier versions."""
+    """The `canary.incident` of its traces in `trace_region`."""
 
     @property
     def by_function(self) -> tuple[FailureRecord, ...]:
@@ -375,16 +365,6 @@ class Occasion(Word):
     """The incident is resolved because the agent's new plan cannot observe its end."""
 
 
-_OCCASIONS_IN_OLD_RECORDS = {
-    "still open when the agent was started again": Occasion.CARRIED,
-    "none of its routes is in the plan any more": Occasion.UNPLANNED,
-}
-"""The records of earlier versions have a `reason` and no `occasion`.
-
-These texts stay, also if the reasons are reworded.
-"""
-
-
 class IncidentChanged(Struct, frozen=True, gc=False):
     """The event that an incident was opened, updated or resolved.
 
@@ -397,7 +377,3 @@ class IncidentChanged(Struct, frozen=True, gc=False):
     at: float
     occasion: Occasion | None = None
     """None if the change follows from observations, or from the end of a maintenance."""
-
-    def __post_init__(self) -> None:
-        if self.occasion is None:
-            force_setattr(self, "occasion", _OCCASIONS_IN_OLD_RECORDS.get(self.reason))

@@ -22,7 +22,7 @@ class SentAs(Struct, frozen=True, gc=False):
     user: CanaryName
     at: float
     node: str = ""
-    """The node of the visiting account's own connection. It is empty in the events of earlier versions."""
+    """The node of the visiting account's own connection."""
     build: str = ""
     """The build that this node runs."""
 

@@ -22,7 +22,7 @@ from canary.events import (
 )
 from canary.journal.clock.history import CLOCK_NOTE, PAUSE_MAX_S, ClockHistory
 from canary.journal.database import CHECK_EVERY_S, Database, FollowedDatabase
-from canary.journal.old_places import decode_incident
+from canary.journal.old_records import decode_incident
 from canary.journal.resuming.unwritten import UnwrittenEvents
 from canary.journal.rows import (
     FOLLOWED,

@@ -31,6 +31,7 @@ from canary.events import (
     trace_id,
 )
 from canary.journal.compact import compact_text, is_compact
+from canary.journal.old_records import up_to_date
 from canary.journal.packing import compress, decompress
 
 Transition = (
@@ -273,7 +274,7 @@ def unpacked(body: bytes) -> bytes:
 
 
 def transition_row(position: int, wall: float, name: str, body: bytes) -> TransitionRow:
-    return TransitionRow(position, wall, msgspec.json.decode(body, type=TRANSITIONS[name]))
+    return TransitionRow(position, wall, up_to_date(msgspec.json.decode(body, type=TRANSITIONS[name])))
 
 
 def probe_values(probed: Probed, offset_s: float, is_planned: bool) -> tuple[Any, ...]:

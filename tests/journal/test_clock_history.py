@@ -5,7 +5,16 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
-from canary.events import NO_SESSION, Attached, Availability, Change, MaintenanceWindow, Skipped, Stalled
+from canary.events import (
+    NO_SESSION,
+    Attached,
+    Availability,
+    Change,
+    Excuse,
+    MaintenanceWindow,
+    Skipped,
+    Stalled,
+)
 from canary.journal import follow
 from canary.journal.availability import PLAN_NOTE, PLANS_MAX, record_plan
 from canary.journal.clock.history import CLOCK_NOTE, SPANS_MAX, ClockHistory, ClockSpan
@@ -179,7 +188,9 @@ def test_after_a_wrong_clock_each_delivery_counts_once_also_if_the_agent_is_kill
     with running(path, 0) as journal:
         journal.append(beats(0, 20))
     with running(path, jump_s) as journal:
-        journal.append([*beats(jump_s, 30), Skipped(SENDER, 1, jump_s + 30, jump_s + 30, NO_SESSION)])
+        journal.append(
+            [*beats(jump_s, 30), Skipped(SENDER, 1, jump_s + 30, jump_s + 30, NO_SESSION, Excuse.NO_SESSION)]
+        )
         journal.prune(0.0, bytes_max)
     with running(path, 600) as journal:
         for begin_at in range(600, 750, 10):

@@ -228,6 +228,7 @@ def incident(resolved: bool = False, name: str = "i1") -> Incident:
         replayed=Rate(0, 16),
         routes=(Route(SENDER, FAR),),
         examples=(heartbeat().id,),
+        last_failure_wall=WALL_OFFSET_S + 160.0 if resolved else None,
     )
 
 

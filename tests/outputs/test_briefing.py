@@ -61,7 +61,8 @@ def deploy(node: str, before_s: float, build: str = "b2") -> Deploy:
 
 def failure(where: Scope, kind: Kind = Kind.UNDELIVERED, **changes) -> Incident:
     lookups = {} if kind is Kind.UNDELIVERED else {"stored": NOTHING, "replayed": NOTHING}
-    return replace(incident(), kind=kind, shards=("us",), scope=where, **lookups | changes)
+    end = {"last_failure_wall": changes.get("resolved_wall")}
+    return replace(incident(), kind=kind, shards=("us",), scope=where, **lookups | end | changes)
 
 
 FAN_OUT = scope(
@@ -159,7 +160,7 @@ INCIDENTS = {
     "remote rooms: the own server is down": failure(
         EVERYWHERE, Kind.DETACHED, topology=REMOTE_ROOMS, outages=ALL_DOWN
     ),
-    "build: after a deploy": failure(FAN_OUT, deliveries=Rate(8, 36), deploys=(deploy("us-2", 1),)),
+    "build: after a deploy": failure(FAN_OUT, current=Rate(8, 36), deploys=(deploy("us-2", 1),)),
     "build: resolved": failure(FAN_OUT, deliveries=Rate(8, 36), resolved_wall=ONSET + 75),
     "build: on all nodes": failure(EVERYWHERE, deploys=ROLLOUT),
     "build: works on other nodes": failure(ONE_NODE, deploys=ROLLOUT),
@@ -239,7 +240,7 @@ def test_the_text_of_an_incident(name):
 
 @pytest.mark.parametrize("kind", Kind)
 def test_the_text_of_a_kind_of_failure(kind):
-    everywhere = failure(EVERYWHERE, kind, deliveries=Rate(1, 3))
+    everywhere = failure(EVERYWHERE, kind, deliveries=Rate(1, 3), current=Rate(1, 3))
     resolved = failure(ONE_NODE, kind, resolved_wall=ONSET + 60)
     assert_golden("briefings", f"kind: {kind.value}", whole(briefing(everywhere), briefing(resolved)))
 
@@ -298,7 +299,7 @@ def test_a_short_headline_omits_only_a_single_shard():
 @pytest.mark.parametrize(
     ("kind", "before", "after", "is_same"),
     [
-        (Kind.UNDELIVERED, {}, {"deliveries": Rate(2, 9)}, True),
+        (Kind.UNDELIVERED, {}, {"current": Rate(2, 9)}, True),
         (Kind.UNDELIVERED, {"stored": Rate(1, 4)}, {"stored": Rate(0, 9), "unfound": 3}, True),
         (Kind.UNDELIVERED, {"stored": Rate(0, 4)}, {"stored": Rate(1, 4)}, False),
         (Kind.UNDELIVERED, {"scope": scope("size=large")}, {"scope": scope("size=small")}, False),

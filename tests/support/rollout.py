@@ -123,7 +123,8 @@ def _judgement(incident_s: int, begin_wall: float) -> Iterator[Event]:
     yield IncidentChanged(opened, Change.OPENED, "page", onset + 6)
     known = replace(opened, scope=second, earlier=(first,))
     yield IncidentChanged(known, Change.UPDATED, "a second node", onset + incident_s / 6 + 5)
-    yield IncidentChanged(replace(known, resolved_wall=end), Change.RESOLVED, "nothing missed", end)
+    resolved = replace(known, last_failure_wall=end, resolved_wall=end)
+    yield IncidentChanged(resolved, Change.RESOLVED, "nothing missed", end)
     for shard in REGIONS:
         yield _alarm(shard, Tier.OK, Tier.PAGE, end, onset)
 

@@ -225,11 +225,9 @@ def _share_of_whole_time(records: Sequence[FailureRecord]) -> Rate:
 
 def _worst_share(records: Sequence[FailureRecord]) -> Rate:
     """Return the average of the worst shares, and at least the share of the whole time."""
-    if not any(record.worst.total for record in records):  # records of earlier versions lack it
+    if not any(record.worst.total for record in records):
         return Rate(0, 0)
-    worst = _average_of_agents(
-        [record.worst if record.worst.total else record.deliveries for record in records]
-    )
+    worst = _average_of_agents([record.worst for record in records])
     return max(worst, _share_of_whole_time(records), key=lambda rate: rate.share)
 
 

@@ -81,7 +81,7 @@ def _end_wall(incident: Incident) -> float:
 def without_other_shards(failure: AnyRecord, shards: Collection[str]) -> AnyRecord:
     """Return a record that names no other shards. Its times and rates remain those of all.
 
-    That is all that is possible without records, as in an incident of an earlier version.
+    That is all that is possible without the records of `by_shard`.
     """
 
     def is_own(rule: Rule) -> bool:

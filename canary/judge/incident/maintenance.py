@@ -127,7 +127,7 @@ class AlertHold:
 
     def _settling_windows(self, incident: Incident, now: float) -> Iterator[tuple[MaintenanceWindow, float]]:
         """Yield each window that has just ended with no failure since, and until when it still counts."""
-        # A record of an earlier version lacks this time, and counts as still failing.
+        # A record that has no last failure yet counts as still failing.
         failed_at = (incident.last_failure_wall or inf) - self._wall_offset_s
         settle_s = SETTLE_TEXT_S if incident.function == TEXT else SETTLE_FUNCTION_S
         for end in self._ended:
@@ -142,7 +142,6 @@ class AlertHold:
         """
         incident = changed.incident
         before = self._open.pop(incident.id, None)
-        # `alerted_wall` is `paged_wall`, with a default for the records of earlier versions, which lack it.
         paged_wall = before.alerted_wall if before else None
         if changed.change is Change.RESOLVED and before:
             # People who were alerted learn of the end, also during maintenance. All others learn nothing.

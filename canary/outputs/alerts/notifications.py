@@ -507,13 +507,9 @@ def _ending(event: IncidentChanged) -> list[str]:
 
 
 def _reach(incident: Incident) -> float | None:
-    # Records of earlier versions have only the rates of the scope, which include the healthy shards.
-    in_scope = [*(rule.inside for rule in incident.scope.rules), incident.scope.outside]
-    rates = [incident.deliveries] if incident.deliveries.total else in_scope
-    total = sum(rate.total for rate in rates)
-    if incident.kind is not Kind.UNDELIVERED or incident.function != TEXT or not total:
+    if incident.kind is not Kind.UNDELIVERED or incident.function != TEXT or not incident.deliveries.total:
         return None
-    return 1 - sum(rate.missed for rate in rates) / total
+    return 1 - incident.deliveries.share
 
 
 def _trace_links(incident: Incident, origin: NotificationOrigin) -> tuple[str, ...]:

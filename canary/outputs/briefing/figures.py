@@ -64,7 +64,7 @@ def incident_leading_row(incident: Incident) -> ResultRow | None:
 def _row_of_alarm(incident: Incident, kind: Kind) -> ResultRow:
     """Return a row for an alarm that no measured row shows, from the incident's own counts.
 
-    That is needed for the kinds that lookups find, such as `LOST`, and for records of earlier versions.
+    That is needed for the kinds that lookups find, such as `LOST`, and for a record without rows.
     """
     activity = ACTIVITIES[kind]
     # An incident of reads has `late_s` if they succeed, and only take too long.
@@ -102,8 +102,7 @@ def _rate_of_alarm(incident: Incident, kind: Kind) -> Rate:
 def _delivery_rate(incident: Incident) -> Rate:
     if incident.has_stopped:
         return max(incident.worst, incident.deliveries, key=lambda rate: rate.share)
-    is_of_early_version = not incident.current.total and not incident.episodes  # these report only the mean
-    return incident.deliveries if is_of_early_version else incident.current
+    return incident.current
 
 
 def probe_rate(part: FailureRecord) -> Rate:

@@ -171,8 +171,7 @@ def late_text(row: ResultRow) -> str:
     """Return `slow_text` for the late messages of a failing row. Empty if it has none."""
     if Kind.LATE not in dict(row.kinds) or row.latency_s is None:
         return ""
-    # In records of earlier versions, the latency is that of the messages which came in time. It is then near
-    # the usual one, and is not shown.
+    # A latency near the usual one does not show how late they are.
     is_latency_of_late_messages = row.latency_s > 2 * (row.usual_s or 0.0)
     return slow_text(row) if is_latency_of_late_messages else ""
 

@@ -112,8 +112,8 @@ def _timeline(report: Report, incident: Incident) -> Iterator[str]:
         (incident.onset_wall, "onset", onset),
         *((entry.wall, entry.mark, entry.text) for entry in major[:STORY_MAX]),
     ]
-    if incident.last_failure_wall and not incident.is_failing:
-        lines.append((incident.last_failure_wall, "end", end))
+    if incident.ended_wall and incident.ended_wall != incident.resolved_wall:
+        lines.append((incident.ended_wall, "end", end))
     # The onset was estimated after the first alarm, but lies before it.
     for wall, mark, text in sorted(lines, key=itemgetter(0)):
         yield f"| {time_text(wall, report.shown.lasted_s)} | {mark} | {markdown_text(text)} |"

@@ -79,8 +79,8 @@ def incident_report(journal: JournalRecords, incident: Incident) -> Report:
     last_wall = max(_last_wall(journal), incident.opened_wall)
     end_wall = last_wall if incident.resolved_wall is None else incident.resolved_wall
     counted = TimeSpan(incident.onset_wall, end_wall)
-    if not incident.is_failing and incident.last_failure_wall:
-        counted = TimeSpan(incident.onset_wall, min(end_wall, incident.last_failure_wall + LAST_FAILURE_S))
+    if incident.ended_wall:
+        counted = TimeSpan(incident.onset_wall, min(end_wall, incident.ended_wall + LAST_FAILURE_S))
     if incident.function != TEXT:  # its sums are by minute
         shown_end_wall = max(end_wall, min(end_wall + MARGIN_S, last_wall))
         shown = TimeSpan(*whole_slots(incident.onset_wall - MARGIN_S, shown_end_wall, MINUTE))

@@ -283,7 +283,7 @@ class Report(Struct, frozen=True):
             ]
         if incident and incident.worst.total:
             return [*self._duration_figures(incident), *_share_figures(incident), *_lookup_figures(incident)]
-        # The record of an older version has no shares.
+        # No incident, or none with measured shares.
         figures = [*self._availability_figures()]
         heartbeats = self.tried.heartbeats
         # Heartbeats that were not sent are not among these. So `0% affected` would mislead unless all

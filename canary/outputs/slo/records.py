@@ -151,7 +151,7 @@ class IncidentTimes(Struct, frozen=True):
     functions: tuple[str, ...] = ()
     """All that it lists. `function` is the first."""
     duration_s: float = 0.0
-    """From its first failure to its last one so far. For records of older versions, to its resolution."""
+    """From its first failure to its last one so far."""
     worst_share: float | None = None
     """The largest share of the deliveries that failed at one time."""
     mean_share: float | None = None

@@ -59,7 +59,7 @@ def _query(incident: Incident, fleet: str) -> str:
     tags["canary.fleet"] = fleet
     if len(incident.shards) == 1:  # a search cannot name several
         tags["canary.shard"] = incident.shards[0]
-    last_wall = max(incident.opened_wall, incident.last_failure_wall or incident.resolved_wall or 0.0)
+    last_wall = max(incident.opened_wall, incident.last_failure_wall or 0.0)
     end_wall = last_wall + (AHEAD_S if incident.resolved_wall is None else MARGIN_S)
     fields = {
         "service": service_of(incident.trace_region),

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 from msgspec.structs import replace
 
-from canary.events import NO_SESSION, Availability, Skipped, Verdict
+from canary.events import NO_SESSION, Availability, Excuse, Skipped, Verdict
 from canary.journal import JournalUnwritable, follow
 from canary.journal.availability import record_plan
 from canary.journal.group import JournalGroup
@@ -100,7 +100,9 @@ def test_a_period_outside_incidents_and_the_last_hour_is_widened_to_whole_minute
 
 
 def test_a_killed_agent_leaves_the_same_figures_and_the_next_run_goes_on(path, tmp_path):
-    skipped = [Skipped(NEAR, second, second, second, NO_SESSION) for second in range(300, 330)]
+    skipped = [
+        Skipped(NEAR, second, second, second, NO_SESSION, Excuse.NO_SESSION) for second in range(300, 330)
+    ]
     with opened(path) as journal:
         for event in [*beats(range(200), completed), *beats(range(200, 300), failed), *skipped]:
             journal.append([event])

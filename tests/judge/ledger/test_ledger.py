@@ -8,6 +8,7 @@ from canary.events import (
     Aspect,
     CanaryName,
     Closed,
+    Excuse,
     Finding,
     Flag,
     Heartbeat,
@@ -239,7 +240,7 @@ def test_skipped_slots_and_facts_about_unknown_heartbeats_are_ignored():
     rig = Rig()
     before = len(rig.findings)
     stranger = HeartbeatId("x.y.1")
-    rig.observe(Skipped(SENDER, 1, 0, 0, "no session"))
+    rig.observe(Skipped(SENDER, 1, 0, 0, "no session", Excuse.NO_SESSION))
     rig.observe(Received(stranger, FAR, 0, Stamp.USER, True))
     rig.observe(Acked(stranger, 0, "node-1", "good-1"))
     assert rig.findings[before:] == []

@@ -13,6 +13,7 @@ from canary.events import (
     Counted,
     DeliveryGroup,
     Detached,
+    Excuse,
     Flag,
     Kind,
     Measured,
@@ -99,7 +100,10 @@ def test_a_delivery_that_cannot_be_judged_makes_the_check_inconclusive(verdict):
 
 
 def test_a_heartbeat_that_was_not_sent_makes_the_check_inconclusive():
-    assert check(beat(1), Skipped(SENDER, 2, 101.0, 101.0, "no session")).health is Health.INCONCLUSIVE
+    assert (
+        check(beat(1), Skipped(SENDER, 2, 101.0, 101.0, "no session", Excuse.NO_SESSION)).health
+        is Health.INCONCLUSIVE
+    )
 
 
 def test_a_check_without_events_is_inconclusive():

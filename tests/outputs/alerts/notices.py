@@ -38,6 +38,7 @@ def told_widely(change: Change = Change.UPDATED) -> Notification:
         also=(Kind.LOST, Kind.STALE),
         shards=("eu", "us"),
         scope=Scope(rules, Rate(2, 20)),
+        deliveries=Rate(21, 40),
         reason="no disk",
         examples=(heartbeat(1).id, heartbeat(2).id),
     )

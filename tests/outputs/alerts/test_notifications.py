@@ -137,15 +137,13 @@ def test_an_incident_without_measurements_has_no_reach():
 
 
 def test_a_failure_of_a_whole_shard_has_one_rate():
-    notice = told(scope=Scope((), Rate(14, 56)))
+    notice = told(scope=Scope((), Rate(14, 56)), deliveries=Rate(2, 8))
     assert (notice.reach, notice.scope) == (0.75, ())
-    assert told(deliveries=Rate(2, 8)).reach == 0.75
 
 
 def test_each_fault_of_an_incident_is_described():
     rules = Rule((LOCAL_FANOUT,), Rate(16, 16)), Rule(((("receiver.node", "n" * 5000),),), Rate(4, 4))
     notice = told(scope=Scope(rules, Rate(0, 20)))
-    assert notice.reach == 0.5
     assert [len(text) for text in notice.scope] == [len(told().scope[0]), TEXT_MAX]
     assert "nnn" in notice.description
 

@@ -18,6 +18,7 @@ from canary.events import (
     End,
     ErrorClass,
     ErrorCode,
+    Excuse,
     Flag,
     Kind,
     Measured,
@@ -143,12 +144,12 @@ def test_a_delivery_that_cannot_be_judged_is_inconclusive(verdict: Verdict):
 
 def test_a_check_with_a_skipped_heartbeat_or_without_any_result_is_inconclusive():
     assert summarise([], {}, None).health is Health.INCONCLUSIVE
-    skipped = Skipped(SENDER, 2, 101.0, 101.0, "no session")
+    skipped = Skipped(SENDER, 2, 101.0, 101.0, "no session", Excuse.NO_SESSION)
     assert check(good(), skipped).health is Health.INCONCLUSIVE
 
 
 def test_a_check_that_ends_before_a_client_is_ready_says_so_and_does_not_blame_the_network():
-    skipped = [Skipped(SENDER, seq, 101.0, 101.0, "no session") for seq in (1, 2)]
+    skipped = [Skipped(SENDER, seq, 101.0, 101.0, "no session", Excuse.NO_SESSION) for seq in (1, 2)]
     summary = summarise(skipped, {}, None)
     assert summary.health is Health.INCONCLUSIVE
     assert f"{SENDER} was still waiting for its account" in summary.diagnosis

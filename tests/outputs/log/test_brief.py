@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Aspect, Attached, Change, Detached, Oracle, Rate, Skipped, Tried
+from canary.events import Aspect, Attached, Change, Detached, Excuse, Oracle, Rate, Skipped, Tried
 from canary.outputs.briefing import briefing
 from canary.outputs.log.brief import BriefLog
 from tests.outputs.records import alarm, incident, incident_changed, sent, silent
@@ -32,7 +32,7 @@ def restart(node, at, back_on, down_s=2.0):
         yield failed_read(canary, at - 0.5)
         yield Detached(canary, at, "going away")
         yield Detached(canary, at + 1, "refused")
-        yield Skipped(canary, 1, at + 1, at + 1, "no session")
+        yield Skipped(canary, 1, at + 1, at + 1, "no session", Excuse.NO_SESSION)
         yield Attached(canary, back_at, back_on, "b2", "c")
 
 

@@ -13,6 +13,7 @@ from canary.events import (
     ClockWrong,
     Closed,
     Detached,
+    Excuse,
     Flag,
     Kind,
     Occasion,
@@ -360,7 +361,7 @@ async def test_an_entry_has_the_time_of_its_event_and_a_group_that_of_its_first(
 
 
 async def test_heartbeats_without_an_answer_and_those_that_were_skipped_are_reported_apart():
-    skipped = Skipped(SENDER, 1, 100.0, 100.0, "no session")
+    skipped = Skipped(SENDER, 1, 100.0, 100.0, "no session", Excuse.NO_SESSION)
     session = Attached(NEAR, 100.5, "us-east-1", "good-1", "c1")
     await assert_log(
         "unanswered and skipped heartbeats",

@@ -5,7 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Alarm, Aspect, Blind, Sent, Skipped, Tier
+from canary.events import Alarm, Aspect, Blind, Excuse, Sent, Skipped, Tier
 from canary.judge.batches import Successes
 from canary.outputs.metrics.endpoint import AgentHealth, health_page
 from tests.outputs.records import SENDER, heartbeat, trial
@@ -33,7 +33,7 @@ def test_an_agent_that_sends_is_healthy_and_ready():
 
 def test_an_agent_stays_healthy_and_ready_while_its_shard_is_down():
     """It skips heartbeats without a session, and pages; its results are reliable."""
-    skips = pulse(Skipped(SENDER, 1, 110.0, 110.0, "no session"))
+    skips = pulse(Skipped(SENDER, 1, 110.0, 110.0, "no session", Excuse.NO_SESSION))
     skips.observe(Alarm("us-east", Tier.PAGE, Tier.SUSPECT, 110.0, 1e7, 1.0, 100.0, ()))
     assert skips.healthy(111.0)[0]
     assert skips.ready(111.0)[0]

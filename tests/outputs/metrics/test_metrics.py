@@ -19,6 +19,7 @@ from canary.events import (
     Change,
     ClockWrong,
     Detached,
+    Excuse,
     Kind,
     Live,
     Measured,
@@ -375,7 +376,7 @@ def test_each_shard_region_and_canary_has_values_of_its_own():
     for event in [
         *(Attached(name, 95.0, "n", "b", "c") for name in (SENDER, FAR, AWAY)),
         *(Sent(of, of.due_at + lag_s) for of, lag_s in ((first, 0.125), (second, 0.25), (other, 0.5))),
-        Skipped(AWAY, 2, 101.0, 101.0, "no session"),
+        Skipped(AWAY, 2, 101.0, 101.0, "no session", Excuse.NO_SESSION),
         *(Acked(of.id, 103.0, "n", "b") for of in (first, second)),
         Refused(other.id, 103.0, "HTTP 429"),
         Unanswered(f"e1.{FAR}.1", 103.0, "timeout"),

@@ -12,6 +12,7 @@ from canary.events import (
     Blind,
     Change,
     ClockWrong,
+    Excuse,
     FailedElsewhere,
     Skipped,
     Verdict,
@@ -79,7 +80,10 @@ def test_a_dead_shard_is_counted_as_it_is_written_and_as_in_a_report(tmp_path):
         history = read(follower, lambda: now[0])
         for first in range(100, 200, 4):
             journal.append(
-                [Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION) for seq in range(first, first + 4)]
+                [
+                    Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION, Excuse.NO_SESSION)
+                    for seq in range(first, first + 4)
+                ]
             )
             now[0] += 4.0
             history.read(follower)
@@ -105,7 +109,10 @@ def test_more_new_rows_than_are_read_at_once_are_all_counted(tmp_path):
         journal.append([closed(heartbeat(99, 99.0))])
         history = read(journal, lambda: now[0])
         journal.append(
-            [Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION) for seq in range(100, 100 + count)]
+            [
+                Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION, Excuse.NO_SESSION)
+                for seq in range(100, 100 + count)
+            ]
         )
         now[0] += count + 5.0
         history.read(journal)

@@ -168,7 +168,7 @@ def test_a_cell_and_a_point_lead_to_their_heartbeats_and_these_to_their_spans(vi
 def test_incidents_that_were_open_together_have_lanes_of_their_own():
     axis = Axis(Scale(TimeSpan(0.0, 100.0)), [], [])
     incidents = tuple(
-        replace(incident(name=name), onset_wall=begin, resolved_wall=end)
+        replace(incident(name=name), onset_wall=begin, last_failure_wall=end, resolved_wall=end)
         for name, begin, end in (
             ("i2", 10.0, 40.0),
             ("i1", 20.0, 50.0),

@@ -11,6 +11,7 @@ from canary.events import (
     Change,
     Closed,
     Detached,
+    Excuse,
     Flag,
     HeartbeatId,
     IncidentChanged,
@@ -163,7 +164,9 @@ def test_a_missing_session_or_answer_counts_only_against_the_availability(tmp_pa
 
 def test_an_open_incident_lasts_until_the_last_heartbeat_that_could_not_be_sent(tmp_path):
     beats = [closed(heartbeat(seq, float(seq))) for seq in range(80, 100)]
-    skipped = [Skipped(NEAR, seq, float(seq), float(seq), "no session") for seq in range(100, 130)]
+    skipped = [
+        Skipped(NEAR, seq, float(seq), float(seq), "no session", Excuse.NO_SESSION) for seq in range(100, 130)
+    ]
     with journal_of(tmp_path, [*beats, incident_changed(), *skipped]) as journal:
         report = incident_report(journal, journal.incidents()[-1])
     facts = {fact.name: (fact.value, fact.note) for fact in report.impact()}
@@ -203,7 +206,9 @@ def test_flags_refusals_lookups_and_skipped_heartbeats_are_counted(tmp_path):
     refused = replace(
         closed(two, settled(two, FAR, Verdict.REJECTED, None)), answer="HTTP 503", node=None, build=None
     )
-    with journal_of(tmp_path, [twice, refused, Skipped(NEAR, 3, 3.0, 1.5, "no session")]) as journal:
+    with journal_of(
+        tmp_path, [twice, refused, Skipped(NEAR, 3, 3.0, 1.5, "no session", Excuse.NO_SESSION)]
+    ) as journal:
         tried = last_report(journal, 10.0).tried
     assert tried.kinds == {"duplicated": 1, "stale": 1, "rejected": 1}
     assert tried.answers == {"accepted": 1, "HTTP 503": 1}
@@ -236,7 +241,7 @@ def test_only_the_counted_time_has_numbers_and_a_worst_moment():
             attached(NEAR, second + 0.5, f"node-{second}", "good-1"),  # renewed
             attached(FAR, second + 0.5, f"node-{second}", "good-1"),
             Detached(NEAR, second + 1, "closed"),
-            Skipped(NEAR, 1, second, second, "no session"),
+            Skipped(NEAR, 1, second, second, "no session", Excuse.NO_SESSION),
         )
     ]
     half = failed(heartbeat(45, 45.0))

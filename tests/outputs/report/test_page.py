@@ -6,7 +6,7 @@ from textwrap import fill
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Availability, Detached, Rate, Recovering, Skipped, Stalled, Verdict
+from canary.events import Availability, Detached, Excuse, Rate, Recovering, Skipped, Stalled, Verdict
 from canary.journal import follow
 from canary.outputs.briefing import briefing
 from canary.outputs.report.page import render_page
@@ -34,7 +34,7 @@ def test_the_page_of_a_period_shows_all_incidents_shards_agents_and_examples():
     beats[0] = replace(beats[0], settled=(beats[0].settled[0], far))
     events = [
         Stalled(4.0, 2.0, "no CPU"),
-        Skipped(NEAR, 1, 1.0, 5.0, "no session"),
+        Skipped(NEAR, 1, 1.0, 5.0, "no session", Excuse.NO_SESSION),
         Detached(FAR, 6.0, "closed"),
     ]
     report = replace(

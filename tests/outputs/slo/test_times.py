@@ -355,7 +355,7 @@ def test_a_good_deploy_costs_no_function_its_objective(path, cause, result):
     [
         (
             [
-                Skipped(SENDER, n, BEGIN_AT + n + 0.05, BEGIN_AT + n + 0.05, "no session")
+                Skipped(SENDER, n, BEGIN_AT + n + 0.05, BEGIN_AT + n + 0.05, "no session", Excuse.NO_SESSION)
                 for n in range(20, 50)
             ],
             [],

@@ -40,7 +40,9 @@ def as_recovering(failure: AnyRecord, recovering: Recovering) -> AnyRecord:
 
 def as_resolved(failure: AnyRecord, wall: float) -> AnyRecord:
     """Record that it has stayed away long enough, or cannot be continued. An earlier resolution stays."""
-    return _in_phase(failure, Phase.RESOLVED, resolved_wall=failure.resolved_wall or wall)
+    resolved_wall = failure.resolved_wall or wall
+    failure = replace(failure, last_failure_wall=failure.last_failure_wall or resolved_wall)
+    return _in_phase(failure, Phase.RESOLVED, resolved_wall=resolved_wall)
 
 
 def in_joint_phase(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:

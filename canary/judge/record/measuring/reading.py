@@ -70,7 +70,7 @@ class Reading:
 
     @property
     def last_failure_at(self) -> float:
-        """When the last failed test was due. It is inf for a record of a version that did not store that."""
+        """When the last failed test was due. It is inf for a record that has no last failure yet."""
         return (self.failure.last_failure_wall or inf) - self.offset_s
 
     def has_alarm(self, activity: Activity) -> bool:

@@ -12,7 +12,7 @@ import pytest
 from standardwebhooks.webhooks import Webhook, WebhookVerificationError
 
 from canary.config import Destination, Secret
-from canary.events import Change, Kind
+from canary.events import Change, Kind, Rate
 from canary.outputs.alerts.attempt import HttpSender
 from canary.outputs.alerts.notifications import Notification, notification_of_a_test
 from canary.outputs.alerts.queue import DueNotification
@@ -133,6 +133,7 @@ def test_a_message_has_all_facts_of_the_incident_and_null_for_what_is_unknown():
             "scope": list(over.scope),
             "reach": 0.475,
             "onset": "2023-11-14T22:15:00.000Z",
+            "last_failure": "2023-11-14T22:16:00.000Z",
             "resolved": "2023-11-14T22:16:00.000Z",
             "traces": list(TRACES),
             "runbook": "https://wiki.example.com/canary/lost",
@@ -145,7 +146,8 @@ def test_a_message_has_all_facts_of_the_incident_and_null_for_what_is_unknown():
 
 def test_the_reference_has_the_current_example():
     """To renew the file, run this test with CANARY_WRITE_DOCS=1."""
-    body = json.loads(webhook_body(told(also=(Kind.LATE,)), "updated"))
+    notice = told(also=(Kind.LATE,), deliveries=Rate(16, 72), current=Rate(16, 72))
+    body = json.loads(webhook_body(notice, "updated"))
     if os.environ.get("CANARY_WRITE_DOCS"):
         EXAMPLE.write_text(json.dumps(body, indent=2, ensure_ascii=False) + "\n")
     assert json.loads(EXAMPLE.read_text()) == body
