@@ -35,10 +35,13 @@ REFUSAL_S, REFUSAL_BYTES_MAX = 2.0, 4096
 
 REDIRECT = "a redirect, which is not followed; configure the address to which it leads"
 
+ABOUT_TEXT = (400, 403, 406, 413, 415, 422)
+"""The HTTP statuses with which a service, or a firewall before it, may refuse the content of a message."""
+
 Status = Literal["accepted", "retry", "refused", "gone", "later", "unneeded", "withheld"]
 """What to do after an attempt.
 
-`retry`: send it again later. `refused`: discard it, because the destination never accepts this message.
+`retry`: send it again later. `refused`: the destination calls its refusal final; see `refusals.py`.
 `gone`: send nothing more to this address. `later`: nothing failed, but it is not to be sent before
 `retry_after_s` has passed. `unneeded`: nothing was sent, because the destination has this state already or
 need not get it. `withheld`: a destination with `after`, `min_regions` or `shards` is not to get this first
@@ -60,6 +63,8 @@ class AttemptResult:
     """The pause that the destination asked for. It may be of any length."""
     answer: bytes = field(default=b"", repr=False)
     """The body of the answer, if `HttpRequest.answer_max` asked for it."""
+    may_be_about_text: bool = field(default=False, compare=False)
+    """True if the destination has refused the message, and might accept a simpler one."""
     cause: str = field(default="", compare=False)
     """`why` without the server's own words, which may differ in each attempt. Empty if it has none."""
 
@@ -156,7 +161,8 @@ class HttpSender:
             result = _result(response, request)
             if result.status == "accepted" and request.refusal:
                 why = request.refusal(await _beginning(response))
-                return AttemptResult("retry", f"HTTP {response.status_code}, but {why}") if why else result
+                refusal = f"HTTP {response.status_code}, but {why}"
+                return AttemptResult("retry", refusal, may_be_about_text=True) if why else result
             if not request.answer_max or result.status != "accepted":
                 return result  # the body of the response is not read
             return replace(result, answer=await read_body(response, request.answer_max))
@@ -227,6 +233,7 @@ def _result(response: httpx.Response, request: HttpRequest) -> AttemptResult:
         request.final.get(status, "retry"),
         f"HTTP {status}{meaning and f', {meaning}'}",
         retry_after_s(response.headers.get("Retry-After", "")),
+        may_be_about_text=status in ABOUT_TEXT or request.final.get(status) == "refused",
     )
 
 

@@ -5,6 +5,7 @@ the destinations (`webhook.py`, `slack.py` and others) turn it into their messag
 same information. This module sends nothing.
 """
 
+import re
 import shlex
 import time
 from collections.abc import Iterable, Sequence
@@ -35,6 +36,9 @@ from canary.outputs.traces.links import JaegerLinks, jaeger_links
 
 TEXT_MAX = 1000
 """Longest text, in characters. Some texts come from the shard, and a destination may reject a long one."""
+
+PLAIN_MAX = 200
+"""Longest summary of a message that replaces a refused one, in characters."""
 
 AlertEvent = IncidentChanged | Blind | ClockWrong
 """The events that cause notifications."""
@@ -294,6 +298,21 @@ class Notification:
             return self
         unlinked = replace(self, traces=(), jaeger=JaegerLinks())
         return unlinked.with_remark(self.trace_command) if self.trace_command else unlinked
+
+    def as_plain(self) -> "Notification":
+        """Return this notification as two short lines of ASCII text, without links and markup."""
+        return replace(
+            self,
+            summary=one_line(re.sub(r"://|[^ A-Za-z0-9_.,:;%()/=-]+", " ", self.summary))[:PLAIN_MAX],
+            description="The full message was refused. For details, run canary incidents.",
+            next_step="",
+            brief=None,
+            scope=(),
+            traces=(),
+            jaeger=JaegerLinks(),
+            runbook="",
+            origin=replace(self.origin, live_page=""),
+        )
 
     def as_replaced(self) -> "Notification":
         """Return the end of an earlier alert about this failure, which must not read like a repair."""

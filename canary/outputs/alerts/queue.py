@@ -37,6 +37,8 @@ class DueNotification:
     """True if the destination has already got this notification."""
     key: str = ""
     """The key of the alert, at a service that needs keys. Empty for a test."""
+    is_plain: bool = False
+    """True if the destination has refused the full message, so that this one must have no formatting."""
 
     def without_links(self) -> "DueNotification":
         """Return this with commands in place of links to traces."""

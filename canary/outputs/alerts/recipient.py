@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 
 import trio
 
@@ -16,6 +17,7 @@ from canary.outputs.alerts.fleet.messages import REVIEW_S, SharedMessages
 from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue
 from canary.outputs.alerts.receiver import Receiver
+from canary.outputs.alerts.refusals import Refusals
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.outputs.alerts.routing.router import Router
 from canary.outputs.alerts.standing import StandingKeys, with_first_run_note
@@ -71,7 +73,8 @@ class Recipient:
         self.has_all = False
         """True when the agent ends, and nothing more is added to the queue."""
         self.given_up = 0
-        """Notifications rejected for good that the journal has not yet counted."""
+        """Discarded ends that the journal has not yet counted."""
+        self._refusals = Refusals()
         self._bugs_in_a_row = self._urgent_count = 0
         self._news = trio.Event()
         """Set when the queue has changed, then replaced by a new event."""
@@ -243,8 +246,9 @@ class Recipient:
         repeats_pages = self.receiver.is_paced and not self.receiver.needs(self.address).standing_keys
         if due.stage == "opened" and repeats_pages and standing and standing.is_first_run:
             due = replace(due, notice=with_first_run_note(due.notice))
-        has_collector = self.receiver.around.has_collector()
-        return await self.receiver.send(self.address, due if has_collector else due.without_links())
+        if not self.receiver.around.has_collector():
+            due = due.without_links()
+        return await self._refusals.attempt(due, partial(self.receiver.send, self.address))
 
     async def _is_renewed(self, gone: str, stopping: trio.Event) -> bool:
         # Waits until the file of the URL contains another one than `gone`. Returns False when `stopping` is

@@ -32,7 +32,7 @@ class Retries:
         self._say = say
         self._first_s = first_s
         self._failures = 0
-        self._reasons: set[str] = set()
+        self._reasons: set[tuple[str, str]] = set()
 
     def note(self, result: AttemptResult) -> None:
         """Record the result of one attempt."""
@@ -43,7 +43,7 @@ class Retries:
             self._reasons.clear()
             return
         self._failures += 1
-        reason = result.cause or result.why
+        reason = result.status, result.cause or result.why
         if reason not in self._reasons:
             self._reasons.add(reason)
             what = _CONSEQUENCES[result.status]
@@ -60,7 +60,7 @@ class Retries:
 
 _CONSEQUENCES = {
     "retry": "retrying until it is accepted",
-    "refused": "it is discarded; check the configuration",
+    "refused": "the message about an end is discarded; check the configuration",
     "gone": "nothing is sent there until the URL changes or the agent is restarted",
 }
 """Status of a failed attempt -> what follows, for the operator."""

@@ -33,6 +33,7 @@ from canary.outputs.alerts.notifier import (
     send_tests,
 )
 from canary.outputs.alerts.receivers.heartbeat import CHECK_S
+from canary.outputs.alerts.refusals import PLAIN_FROM
 from canary.outputs.alerts.retries import RETRY_MAX_S
 from canary.outputs.alerts.unwritten import UNWRITTEN_S
 from canary.outputs.briefing import briefing
@@ -440,21 +441,47 @@ async def test_the_new_url_of_a_webhook_that_is_gone_is_used_without_a_restart(p
         assert len(old.requests) == 1
 
 
-async def test_a_message_that_slack_cannot_use_is_reported_counted_and_not_retried(path):
+async def test_a_page_that_slack_refuses_once_is_sent_again_in_full(path):
     complaints = []
     with Receiver(lambda number: 400 if number == 0 else 200) as receiver, opened(path) as journal:
         async with telling(path, chat(receiver), say=complaints.append):
             journal.append([OPENED])
-            await trio.to_thread.run_sync(receiver.wait, lambda one: one.requests)
-            journal.append([OTHER])
             await until(receiver, 1)
-        assert len(receiver.requests) == 2
-        assert journal.dropped() == {"refused_alerts.chat": 1}
-        assert journal.cursor("alerts.chat") == 2
+        refused, accepted = receiver.requests
+        assert accepted.body == refused.body
+        assert (journal.dropped(), journal.cursor("alerts.chat")) == ({}, 1)
     assert complaints[0] == (
         "alerts: chat did not accept a notification (HTTP 400, Slack cannot use the message); "
-        "it is discarded; check the configuration"
+        "retrying until it is accepted"
     )
+
+
+@pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")
+@pytest.mark.parametrize("status", [400, 403, 413])
+@pytest.mark.parametrize("kind", ["slack", "webhook", "pagerduty", "alertmanager", "apprise"])
+async def test_a_page_whose_text_is_always_refused_arrives_as_plain_text(path, kind: str, status: int):
+    with Receiver() as receiver, opened(path) as journal:
+        receiver.answer = lambda _: status if b"jaeger" in receiver.arriving.body else 200
+        url = receiver.url.replace("http", "json") if kind == "apprise" else receiver.url
+        destination = Destination("it", kind, (Secret(url),), Secret(KEY))
+        async with telling(path, destination, origin=changed(ORIGIN, trace_view=VIEW)):
+            journal.append([OPENED])
+            await until(receiver, 1)
+    assert [request.status for request in receiver.requests] == [status] * PLAIN_FROM + [200]
+    plain = receiver.requests[-1].body
+    assert (b"us-east" in plain, b"i1" in plain, b"blocks" in plain) == (True, True, False)
+
+
+async def test_only_an_end_is_discarded_if_slack_refuses_everything(path):
+    said = OperatorMessages()
+    with Receiver(lambda _: 400) as receiver, opened(path) as journal:
+        async with telling(path, chat(receiver), say=said, times=changed(QUICK, retry_first_s=1e-6)):
+            journal.append([OPENED])
+            await said.wait()
+            journal.append([RESOLVED])
+            await said.wait(2)
+        assert "is discarded" in said[1]
+        assert journal.dropped() == {"refused_alerts.chat": 1}
 
 
 @pytest.mark.parametrize("failure", [401, 403])

@@ -50,7 +50,7 @@ def test_the_words_of_a_server_are_no_new_reason():
 @pytest.mark.parametrize(
     ("status", "consequence"),
     [
-        ("refused", "it is discarded; check the configuration"),
+        ("refused", "the message about an end is discarded; check the configuration"),
         ("gone", "nothing is sent there until the URL changes or the agent is restarted"),
     ],
 )

@@ -28,7 +28,7 @@ from canary.outputs.alerts.receiver import (
     read_repeat,
     secret_keys,
 )
-from canary.outputs.alerts.receivers.apprise_failures import failure_text
+from canary.outputs.alerts.receivers.apprise_failures import failure_of
 from canary.outputs.alerts.receivers.apprise_services import (
     BY_DEDUP,
     ID_PARAMETERS,
@@ -146,9 +146,9 @@ class Apprise(Receiver):
 
     def _send(self, address: Secret, due: DueNotification) -> AttemptResult:
         targets = self._targets_of(address)
-        failures = [why for target in targets if (why := self._deliver(target, due))]
-        if failures:
-            return AttemptResult("retry", failures[0])
+        results = [self._deliver(target, due) for target in targets]
+        if failures := [result for result in results if result.status != "accepted"]:
+            return failures[0]
         for target in targets:
             self._deliveries.pop((target, due.key), None)
             if due.notice.over:
@@ -174,14 +174,13 @@ class Apprise(Receiver):
         *_, last_address = self._first_targets
         return targets + added if address == last_address else targets
 
-    def _deliver(self, target: AppriseTarget, due: DueNotification) -> str:
-        """Make one attempt. Return why it failed, or an empty string."""
+    def _deliver(self, target: AppriseTarget, due: DueNotification) -> AttemptResult:
         name = target, due.key
         if name not in self._services:
             try:
                 self._services[name] = service_for(target, due.key, due.notice.is_mild)
             except UnusableUrl as error:
-                return str(error)  # its file may be corrected
+                return AttemptResult("retry", str(error))  # its file may be corrected
         if name not in self._deliveries or not self._deliveries[name].is_of(due):
             self._deliveries[name] = _Delivery(due)
         with if_unchanged():
@@ -201,8 +200,7 @@ def _problem_in(text: str) -> str:
     return ""
 
 
-def _notify(service: "NotifyBase", due: DueNotification) -> str:
-    """Send a notification. Return why that failed, or an empty string."""
+def _notify(service: "NotifyBase", due: DueNotification) -> AttemptResult:
     import apprise
 
     notice = due.notice
@@ -218,5 +216,5 @@ def _notify(service: "NotifyBase", due: DueNotification) -> str:
 
     with apprise.Apprise(service).notify(body, title, kind, body_format, log_callback=keep_error) as result:
         if result:
-            return ""
-        return failure_text(" ".join(entry.message for entry in result.logs()), errors)
+            return AttemptResult()
+        return failure_of(" ".join(entry.message for entry in result.logs()), errors)

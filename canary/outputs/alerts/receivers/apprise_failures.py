@@ -12,17 +12,25 @@ from collections.abc import Iterator, Sequence
 from http.client import HTTPException
 
 from canary.http.certificates import certificate_remedy
-from canary.outputs.alerts.attempt import REDIRECT
+from canary.outputs.alerts.attempt import ABOUT_TEXT, REDIRECT, AttemptResult
 from canary.outputs.web.causes import causes
 
 TRUST = "to trust a private authority, set REQUESTS_CA_BUNDLE"
 
 
-def failure_text(log: str, errors: Sequence[BaseException]) -> str:
-    """Return the cause of a failed attempt, from Apprise's log and the exceptions that it has handled."""
+def failure_of(log: str, errors: Sequence[BaseException]) -> AttemptResult:
+    """Return the result of a failed attempt, from Apprise's log and the exceptions that it has handled."""
     # ntfy's own codes have five digits, and begin with the HTTP status.
-    if status := re.search(r"\berror=([1-5]\d\d)(\d\d)?\b", log):
-        return _status_text(int(status[1]))
+    if found := re.search(r"\berror=([1-5]\d\d)(\d\d)?\b", log):
+        status = int(found[1])
+        return AttemptResult(
+            "retry", _status_text(status), may_be_about_text=status < 300 or status in ABOUT_TEXT
+        )
+    is_refused = any(isinstance(one, smtplib.SMTPDataError) and one.smtp_code >= 500 for one in errors)
+    return AttemptResult("retry", _failure_text(log, errors), may_be_about_text=is_refused)
+
+
+def _failure_text(log: str, errors: Sequence[BaseException]) -> str:
     for error in errors:
         if text := _error_text(error):
             return text

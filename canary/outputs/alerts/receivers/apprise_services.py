@@ -248,7 +248,7 @@ def _address_by_alias(service: Any, scheme: str) -> None:
         method = requests.delete if action == "delete" else requests.post
         answer = method(url, json=author | {"note": body}, headers=key, allow_redirects=False, **limits)
         if answer.status_code not in (200, 202):
-            logger.warning("error=%d.", answer.status_code)  # as `failure_text` reads it
+            logger.warning("error=%d.", answer.status_code)  # as `failure_of` reads it
         return answer.status_code in (200, 202)
 
     service.send = send

@@ -299,9 +299,9 @@ def _send(destination: Destination, recipient: str, due: DueNotification, comman
     except smtplib.SMTPSenderRefused as error:
         return _refused(destination, "the sender", error.smtp_code, error.smtp_error)
     except smtplib.SMTPDataError as error:
-        # 5yz: the same message will be refused again (RFC 5321, 4.2.1).
+        # 5yz is final by RFC 5321, 4.2.1, but a content filter that has failed answers so too.
         result = _refusal(destination, "the message", error.smtp_code, error.smtp_error)
-        return replace(result, status="refused") if error.smtp_code >= 500 else result
+        return replace(result, status="refused", may_be_about_text=True) if error.smtp_code >= 500 else result
     except smtplib.SMTPNotSupportedError:
         needed = "STARTTLS or a login" if destination.tls == "starttls" else "a login"
         return AttemptResult("retry", f"the server does not offer {needed}")

@@ -16,7 +16,7 @@ from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, read_repeat, se
 from canary.outputs.text import one_line
 
 FINAL: dict[int, Status] = {400: "refused", 410: "gone"}
-"""HTTP statuses after which nothing is retried: Slack cannot use the message, or its channel is archived.
+"""The HTTP statuses that Slack calls final: it cannot use the message, or its channel is archived.
 
 All others can change: a proxy may give a 404 while it is restarted, and a webhook that was renewed gets a new
 URL.
@@ -67,7 +67,7 @@ class Slack(Receiver):
 
 def post_request(url: Secret, due: DueNotification) -> HttpRequest:
     """Return the request that posts a notification to the secret webhook `url`."""
-    body = slack_body(due.notice, due.stage)
+    body = (_plain_body if due.is_plain else slack_body)(due.notice, due.stage)
     headers = {"Content-Type": "application/json"}
     return HttpRequest(url.reveal(), body, headers, final=FINAL, meanings=MEANINGS, refusal=refusal_in)
 
@@ -92,6 +92,11 @@ def slack_body(notice: Notification, stage: Stage) -> bytes:
     attachment = {"color": _colour(notice), "text": about[:BLOCK_TEXT_MAX]}
     text = "\n".join(filter(None, lines))
     return msgspec.json.encode({"text": text, "blocks": blocks, "attachments": [attachment]})
+
+
+def _plain_body(notice: Notification, stage: Stage) -> bytes:
+    lines = f"{headline_of(notice, stage)} {notice.summary}", notice.description, one_line(notice.signature)
+    return msgspec.json.encode({"text": "\n".join(map(_escaped, lines))})
 
 
 def _colour(notice: Notification) -> str:

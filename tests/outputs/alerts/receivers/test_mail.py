@@ -23,6 +23,7 @@ from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import mail
 from canary.outputs.alerts.receivers.mail import REFUSED_PAUSE_S, mail_of, send_mail
+from canary.outputs.alerts.refusals import PLAIN_FROM
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import (
     AT,
@@ -139,15 +140,16 @@ async def test_a_message_is_repeated_only_to_the_recipient_that_was_temporarily_
     assert complaints[-1] == "alerts: mail/2 accepts notifications again"
 
 
-async def test_a_message_that_the_server_refuses_for_good_is_counted_and_not_repeated(path):
+async def test_a_page_that_the_server_refuses_is_repeated_and_at_last_sent_as_plain_text(path):
     with Mailbox() as mailbox, opened(path) as journal:
-        mailbox.answer = lambda to, number: ("451 later", "554 no", "250 OK")[number]
+        mailbox.answer = lambda to, number: "554 no" if number < PLAIN_FROM else "250 OK"
         async with telling(path, destination(mailbox)):
             journal.append([OPENED])
-            await trio.to_thread.run_sync(mailbox.wait, lambda one: len(one.attempts) == 2)
-            journal.append([RESOLVED])
             await until(mailbox, 1)
-        assert journal.dropped() == {"refused_alerts.mail": 1}
+        assert journal.dropped() == {}
+    (message,) = mailbox.messages
+    assert message["Subject"].startswith("PAGE us-east")
+    assert "The full message was refused" in message.get_content()
 
 
 async def test_a_server_that_is_down_gets_the_message_when_it_is_back(path):
