@@ -47,6 +47,7 @@ from canary.memory import frozen_heap
 from canary.open_files import make_room
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink
+from canary.outputs.alerts.installation import chat_digests
 from canary.outputs.alerts.notifications import NotificationOrigin
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.standing import StandingKeys, first_run_warnings
@@ -280,8 +281,10 @@ def origin(plan: Plan, listen: str | None = None, journal: Path | None = None) -
     view = "" if traces.endpoint is None else traces.view
     page = "" if listen == "" else page_url(plan.config.metrics, listen or plan.config.metrics.listen)
     runbook, path = plan.config.alerts.runbook, str(journal.absolute()) if journal else ""
+    is_alone = _is_alone(plan) and not plan.config.agent.peers
+    chats = chat_digests(plan.config.shard(load.shard) for load in plan.loads)
     return NotificationOrigin(
-        plan.config.fleet, agent, view, runbook, _is_alone(plan), page, regions=regions, journal=path
+        plan.config.fleet, agent, view, runbook, is_alone, page, regions=regions, journal=path, chats=chats
     )
 
 

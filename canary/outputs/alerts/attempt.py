@@ -78,7 +78,7 @@ class HttpRequest:
     headers: Mapping[str, str] = field(default_factory=dict)
     method: str = "POST"
     final: Mapping[int, Status] = field(default_factory=dict)
-    """HTTP status -> `refused` or `gone`. After all others except 2xx the request is tried again."""
+    """HTTP status -> its result. After all others except 2xx the request is tried again."""
     meanings: Mapping[int, str] = field(default_factory=dict)
     """HTTP status -> what it means at this service, for the operator."""
     answer_max: int = 0
@@ -233,7 +233,7 @@ def _result(response: httpx.Response, request: HttpRequest) -> AttemptResult:
         request.final.get(status, "retry"),
         f"HTTP {status}{meaning and f', {meaning}'}",
         retry_after_s(response.headers.get("Retry-After", "")),
-        may_be_about_text=status in ABOUT_TEXT or request.final.get(status) == "refused",
+        may_be_about_text=status in ABOUT_TEXT and request.final.get(status) != "unneeded",
     )
 
 

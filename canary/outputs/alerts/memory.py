@@ -68,6 +68,8 @@ class AlertMemory(Struct):
     """Cursor -> subject -> the last message about it."""
     open_keys: dict[str, dict[str, list[str]]] = {}
     """Cursor -> subject -> the keys of its alerts that may be open, the newest last."""
+    left_open: dict[str, list[str]] = {}
+    """Cursor -> the keys of alerts whose incidents were closed without proof. Only a person resolves them."""
     absences: dict[str, Absence] = {}
     """By subject, until every destination has the end."""
     cleared_keys: dict[str, set[str]] = {}
@@ -99,6 +101,7 @@ class AlertMemory(Struct):
     def forget_cursor(self, cursor: str) -> None:
         self.messages.pop(cursor, None)
         self.open_keys.pop(cursor, None)
+        self.left_open.pop(cursor, None)
         self.cleared_keys.pop(cursor, None)
         self.unsent.pop(cursor, None)
 

@@ -8,7 +8,7 @@ same information. This module sends nothing.
 import re
 import shlex
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Literal, NamedTuple
 
@@ -74,6 +74,8 @@ class NotificationOrigin:
     regions: tuple[str, ...] = ()
     journal: str = ""
     """The absolute path of the agent's journal, for the command that shows a trace."""
+    chats: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """Shard -> a digest of its addresses, which all agents of one installation have in common."""
 
     @property
     def agent_text(self) -> str:

@@ -49,7 +49,7 @@ class ReceiverNeeds:
     """What a service that opens and closes alerts needs. The default is that of a chat."""
 
     keys: bool = False
-    """Each page has a new `DueNotification.key`, and each key gets an end."""
+    """Each page has a new `DueNotification.key`, and each key gets an end. `CLOSED` must not resolve it."""
     updates_trigger: bool = False
     """An update opens a closed alert again, so the service gets none about a recovery."""
     acknowledgements: bool = False

@@ -17,7 +17,7 @@ from canary.outputs.alerts.fleet.messages import REVIEW_S, SharedMessages
 from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue
 from canary.outputs.alerts.receiver import Receiver
-from canary.outputs.alerts.refusals import Refusals
+from canary.outputs.alerts.refusals import RefusedMessages
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.outputs.alerts.routing.router import Router
 from canary.outputs.alerts.standing import StandingKeys, with_first_run_note
@@ -74,7 +74,7 @@ class Recipient:
         """True when the agent ends, and nothing more is added to the queue."""
         self.given_up = 0
         """Discarded ends that the journal has not yet counted."""
-        self._refusals = Refusals()
+        self._refusals = RefusedMessages()
         self._bugs_in_a_row = self._urgent_count = 0
         self._news = trio.Event()
         """Set when the queue has changed, then replaced by a new event."""
@@ -159,7 +159,7 @@ class Recipient:
             if cleared.issuperset(keys):
                 cleared.clear()
             for key in sorted(keys, key=lambda key: key in cleared):
-                if self.messages.log.is_key_in_use(key):
+                if self.messages.log.is_key_in_use(key) or key in self.messages.log.left_open():
                     continue
                 self.retries.note(result := await self._deliver(replace(end, key=key)))
                 if result.status not in SETTLED:

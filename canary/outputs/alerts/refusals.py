@@ -17,7 +17,7 @@ END_ATTEMPTS = 10
 """An end with the result `refused` is discarded after so many attempts, which take some minutes."""
 
 
-class Refusals:
+class RefusedMessages:
     """Counts how often one address has refused the messages about each subject."""
 
     def __init__(self) -> None:

@@ -12,6 +12,7 @@ from canary.config import Alerts, Destination
 from canary.events import Alarm, Availability, EventHandlers, Measured, NodesReached, Probed, Tier
 from canary.functions import TEXT
 from canary.outputs.alerts.fleet.absence import absence_subject
+from canary.outputs.alerts.installation import chat_identity
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.availability import FAILED_MAX, RunningAvailability, WatchedShards
@@ -38,8 +39,12 @@ class _Test(NamedTuple):
 
 
 def key_of_agent(origin: NotificationOrigin, subject: str) -> str:
-    """Return the key for a fault of an agent. It has no address in it, which may be what gets corrected."""
-    return alert_key(f"standing/{origin.fleet}/{origin.agent}/{subject}")
+    """Return the key for a fault of an agent."""
+    return _standing_key(origin, f"{subject}/{sorted(origin.chats.items())}")
+
+
+def _standing_key(origin: NotificationOrigin, name: str) -> str:
+    return alert_key(f"standing/{origin.fleet}/{origin.agent}/{name}")
 
 
 class StandingKeys:
@@ -55,9 +60,8 @@ class StandingKeys:
         self._origin, self._ends_at = origin, run.ends_at
         self._keys: dict[_Test, str] = {}
         for test, group in _grouped_tests(plan, run.for_s):
-            # Staging and production may differ in nothing but their addresses.
-            urls = sorted(entry.url for entry in plan.config.shard(test.shard).entries)
-            self._keys[test] = key_of_agent(origin, f"{test.shard}/{group}/{test.is_ticket}/{urls}")
+            chat = chat_identity(plan.config.shard(test.shard))
+            self._keys[test] = _standing_key(origin, f"{test.shard}/{group}/{test.is_ticket}/{chat}")
         self._availability, self._watched = RunningAvailability(), WatchedShards()
         self._untested: dict[str, tuple[str, ...]] = {}
         self._tiers: dict[str, Tier] = {}

@@ -71,6 +71,8 @@ class LastMessage(Struct, frozen=True):
     """True if the address has refused it for good. It is then not listed for the peers."""
     key: str = ""
     """The key of the alert, at a service that needs keys."""
+    is_left_open: bool = False
+    """True for an end without proof. The alert with this key stays open."""
     is_acknowledged: bool = False
     """True if the service has got an acknowledgement of that alert."""
     paged_after: str = ""

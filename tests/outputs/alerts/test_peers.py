@@ -4,7 +4,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.events import Kind, Outage, Rate, Rule, Scope
+from canary.events import Kind, Outage, Rate, Rule, Scope, Unobserved
 from canary.events.acknowledgements import Acknowledgement
 from canary.events.alarms import Episode
 from canary.outputs.alerts.fleet.answers import GRACE_S
@@ -177,3 +177,23 @@ async def test_agents_that_know_different_acknowledgements_page_once_for_another
             agent.sees(scope=on_node("n2"))
         await trio.sleep(30)
     assert world.words() == ["PAGE", "PAGE"]
+
+
+@pytest.mark.parametrize("second", ["a", "b", "c"])
+async def test_an_alert_that_was_left_open_swallows_no_page_of_any_agent(autojump_clock, second):
+    async with fleet("a", "b", "c") as world:
+        agents = {name: world.start(name, routing_key=KEY) for name in world.names}
+        await trio.sleep(1)
+        for name in "ab":
+            agents[name].sees()
+        await trio.sleep(10)
+        agents["a"].sees_the_end(unobserved=Unobserved.RESTARTED)
+        await trio.sleep(10)
+        agents["b"].sees_the_end()
+        await trio.sleep(600)
+        assert world.changes() == ["trigger 1"]
+        agents[second].sees(name="next")
+        await trio.sleep(10)
+        agents[second].sees_the_end("next")
+        await trio.sleep(60)
+    assert world.changes() == ["trigger 1", "trigger 2", "resolve 2"]

@@ -7,7 +7,7 @@ import pytest
 from canary.events import Change
 from canary.outputs.alerts.attempt import AttemptResult
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.refusals import END_ATTEMPTS, Refusals
+from canary.outputs.alerts.refusals import END_ATTEMPTS, RefusedMessages
 from tests.outputs.alerts.notices import told
 
 
@@ -17,7 +17,7 @@ async def refuse(_: DueNotification) -> AttemptResult:
 
 @pytest.mark.parametrize("stage", ["opened", "updated"])
 async def test_a_message_is_retried_while_its_failure_is_open_and_an_end_for_a_while(stage):
-    refusals, due = Refusals(), DueNotification(told(), stage, None, 1)
+    refusals, due = RefusedMessages(), DueNotification(told(), stage, None, 1)
     assert {(await refusals.attempt(due, refuse)).status for _ in range(100)} == {"retry"}
     end = DueNotification(told(Change.RESOLVED), "resolved", None, 2)
     statuses = [(await refusals.attempt(end, refuse)).status for _ in range(END_ATTEMPTS)]

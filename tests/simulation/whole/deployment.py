@@ -11,6 +11,7 @@ from canary.capabilities import Support
 from canary.config import Config, parse
 from canary.drivers.stream import CAPABILITIES
 from canary.functions import FUNCTIONS
+from canary.outputs.alerts.receivers.pagerduty import ALERTS_PATH
 
 SHARDS, NODES = ("s0", "s1"), 4
 """What exists in the chat at least. The configuration lists a part of it, under names of its own."""
@@ -24,7 +25,7 @@ It is shorter than by default, so that a run can be short.
 RENEW_MIN_S = 60.0
 CHANNEL = "canary:heartbeats"
 HOOK_KEYS = 'kind = "webhook"', 'secret_env = "HOOK_KEY"'
-PAGER_KEYS = 'kind = "pagerduty"', 'routing_key_env = "ROUTING_KEY"'
+PAGER_KEYS = 'kind = "pagerduty"', 'routing_key_env = "ROUTING_KEY"', "tickets = true"
 ENVIRONMENT = {"SECRET": "s" * 32, "HOOK_KEY": "whsec_" + "a" * 44, "ROUTING_KEY": "r" * 32}
 ENVIRONMENT |= {f"ROUTING_KEY_{shard}": shard * 16 for shard in SHARDS}
 """Destinations with one routing key are one service at PagerDuty, and would share their alerts."""
@@ -129,12 +130,13 @@ class Deployment:
 
     def _alert_lines(self) -> Iterator[str]:
         for name, keys in ("hook", HOOK_KEYS), ("pager", (*PAGER_KEYS, *self.pager_keys)):
-            tables = {name: [*keys, f'url = "https://{name}.example"']}
+            path = ALERTS_PATH if name == "pager" else ""
+            tables = {name: [*keys, f'url = "https://{name}.example{path}"']}
             if self.routes_by_shard:
                 tables = {
                     f"{name}-{shard}": [
                         *(key.replace("ROUTING_KEY", f"ROUTING_KEY_{shard}") for key in keys),
-                        f'url = "https://{name}.example/{shard}"',
+                        f'url = "https://{name}.example/{shard}{path}"',
                         f'shards = ["{entry.name}"]',
                     ]
                     for shard, entry in self.shards.items()

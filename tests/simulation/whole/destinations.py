@@ -11,6 +11,7 @@ import trio
 
 from canary.events import Incident, Occasion
 from canary.functions import TEXT
+from canary.outputs.alerts.receivers.pagerduty import CHANGES_PATH
 from canary.outputs.web.http_server import PageRequest
 from tests.simulation.chat import World
 from tests.simulation.whole.machine import PROCESS, Machine
@@ -60,8 +61,9 @@ class Alert:
 
     @property
     def closes(self) -> bool:
+        """True for canary's last message about an alert. After `closed`, a person must resolve it."""
         if self.destination == "pager":
-            return self.body["event_action"] == "resolve"
+            return self.body["event_action"] in ("resolve", "closed")
         return self.body["type"].endswith(".resolved")
 
 
@@ -87,13 +89,16 @@ class Internet:
             sender, destination = PROCESS.get().machine.name, request.url.host.removesuffix(".example")
             notice = PROCESS.get().notices.pop(request.content, None)
             fields = (notice.incident, notice.occasion) if notice else ()
-            shard = request.url.path.strip("/")
+            shard, body = request.url.path.partition("/v2/")[0].strip("/"), json.loads(request.content)
+            if request.url.path.endswith(CHANGES_PATH):
+                assert body["payload"]["summary"].removeprefix("TICKET ").startswith("CLOSED")
+                body = {"event_action": "closed", "dedup_key": body["payload"]["custom_details"]["alert"]}
             self.alerts.append(
                 Alert(
                     trio.current_time(),
                     sender,
                     destination,
-                    json.loads(request.content),
+                    body,
                     *fields,
                     shard=shard,
                 )

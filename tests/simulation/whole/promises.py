@@ -278,6 +278,18 @@ def alerts_closed(run: Run) -> Iterator[str]:
         yield from (f"{host.machine.name}: incident {name} is open" for name in host.open_incidents())
 
 
+def unproven_ends_left_open(run: Run) -> Iterator[str]:
+    """Check that a lone agent neither resolves an alert after `CLOSED`, nor pages under its key again."""
+    if len(run.hosts) > 1 or run.options.is_scheduled:
+        return  # a peer that is cut off, or a run with another journal, cannot know of that message
+    closed = set()
+    for alert in (one for one in run.site.internet.alerts if one.destination == "pager"):
+        if (action := alert.body["event_action"]) == "closed":
+            closed.add(alert.subject)
+        elif alert.subject in closed:
+            yield f"{action} for {alert.subject} at {alert.at:.0f} s"
+
+
 # --- journals -----------------------------------------------------------------------------------------------
 
 
@@ -392,6 +404,7 @@ CHECKS = (
     faults_reported,
     incidents_alerted,
     alerts_closed,
+    unproven_ends_left_open,
     journals_open,
     sums_true,
     green_only_if_tested,

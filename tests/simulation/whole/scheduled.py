@@ -109,7 +109,7 @@ async def _play(story: Story, run: Run) -> None:
     for _ in range(RECOVERY_RUNS_MAX):
         follow_ticket(run)
         await run_once(run, story.keeps_journal)
-        if not pager_of(run).open_keys:
+        if not any(alert.destination == "pager" for alert in run.site.internet.open_alerts()):
             break
 
 

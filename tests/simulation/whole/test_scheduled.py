@@ -307,3 +307,15 @@ def test_the_worst_time_of_an_outage_has_no_success_of_the_run_after_it():
         connect, *others = briefing(messages(run)[-1].incident).rows
     assert connect.state is RowState.FAILING
     assert {row.state for row in others} == {RowState.UNTESTED}
+
+
+def test_a_healthy_run_of_another_installation_with_the_same_names_resolves_nothing():
+    async def script(run: Run) -> None:
+        with refusing(chat_of(run), "prepare", NOT_FOUND):
+            await run_once(run, keeps_journal=False)
+        run.site.deployment.shards["s0"].nodes = {"s0-3": "s0-3", "s0-4": "s0-4"}
+        await run_once(run, keeps_journal=False, for_s=20.0)
+        assert "resolve" in {alert.body.get("event_action") for alert in run.site.internet.alerts}
+
+    with on_schedule(one_agent(), script) as run:
+        assert opened_and_open(run) == (1, 1)

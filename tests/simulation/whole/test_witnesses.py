@@ -216,6 +216,7 @@ def test_a_restart_of_the_agent_is_no_repair_of_old_connections():
         *_, end = told = messages(run)
         assert not any(one.incident.recovering for one in told)
         assert (end.closes, end.data["unobserved"]) == (True, "restarted")
+        assert len(pager_of(run).open_keys) == 1
 
 
 @pytest.mark.parametrize("has_names", [long(True), long(False)])

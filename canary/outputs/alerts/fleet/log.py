@@ -31,6 +31,9 @@ ENDED_MAX, ENDED_S = 20, 7 * 86400.0
 An agent that was down finds there that it need not send one.
 """
 
+LEFT_OPEN_MAX = 100
+"""How many keys of alerts that were left open are remembered for each address."""
+
 
 class NotificationLog:
     """The records of one address, by this agent's subjects.
@@ -43,6 +46,7 @@ class NotificationLog:
         self._name = receiver.destination.name
         self.last = receiver.around.memory.messages.setdefault(cursor, {})
         self.open_keys = receiver.around.memory.open_keys.setdefault(cursor, {})
+        self._left_open = receiver.around.memory.left_open.setdefault(cursor, [])
         self.open: set[str] = set()
         """The subjects that have not ended for this agent."""
         self.marked = ""
@@ -68,6 +72,8 @@ class NotificationLog:
         self.note_key(subject, message.key)
         if message.key and message.is_over:
             self.open_keys[subject].remove(message.key)
+        if message.is_left_open and message.key not in self._left_open:
+            self._left_open[:] = [*self._left_open, message.key][-LEFT_OPEN_MAX:]
 
     def share_alert(self, earlier: str, subject: str) -> None:
         """Send the messages about `subject` under the open alert of `earlier`. The last of both ends it."""
@@ -125,6 +131,11 @@ class NotificationLog:
             if are_one_incident(incident, other):
                 self.note_key(subject, key)
 
+    def left_open(self) -> set[str]:
+        """Return the keys that no agent may resolve or use again. A person may not have resolved them yet."""
+        of_peers = (message.last for _, message in self._of_peers())
+        return {*self._left_open, *(last.key for last in of_peers if last and last.is_left_open)}
+
     def key_for_page(self, notice: Notification, same_cause: SameCause) -> str:
         """Return a key that no open alert of another failure has.
 
@@ -134,7 +145,7 @@ class NotificationLog:
         listed = list(listed_keys(self._answers.recent(for_s=ENDED_S), self._name, suffix))
         same = [one for status, other in same_cause for one in status.incidents if one.id == other.id]
         joined = [key for incident, key in listed if any(incident is other for other in same)]
-        taken = {key for _, key in listed if key not in joined}
+        taken = {key for _, key in listed if key not in joined} | self.left_open()
         taken.update(key for name, keys in self.open_keys.items() if name != notice.subject for key in keys)
         if key := self._standing_key(notice, taken | {last.key} if last and not last.is_over else taken):
             return key
@@ -144,7 +155,8 @@ class NotificationLog:
             tried = self.open_keys.get(notice.subject, [])
             keys = chain(joined, tried, first_keys(notice.incident, self._answers, suffix))
         else:
-            return alert_key(notice.thread)
+            own = alert_key(notice.thread)
+            return next(keys_after(own, suffix)) if own in self.left_open() else own
         return next(key for key in keys if key not in taken)
 
     def _standing_key(self, notice: Notification, taken: Collection[str]) -> str:
@@ -154,9 +166,8 @@ class NotificationLog:
             return ""
         if standing is None:  # a container that is restarted again and again may have no journal either
             return key_of_agent(notice.origin, notice.subject) if notice.is_start_refused else ""
-        return next(
-            (key for key in standing.keys_for(notice) if standing.is_first_run or key not in taken), ""
-        )
+        unusable = self.left_open() if standing.is_first_run else taken
+        return next((key for key in standing.keys_for(notice) if key not in unusable), "")
 
     def is_key_in_use(self, key: str) -> bool:
         """Return True if an incident with this key is open here or at a peer.

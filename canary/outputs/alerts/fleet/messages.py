@@ -162,7 +162,8 @@ class SharedMessages:
             if stage == "opened" and not view.is_acknowledged:
                 ended = acknowledgement.id if acknowledgement else sent.paged_after
                 sent = structs.replace(sent, paged_after=ended, paged_wall=sent.sent_wall)
-            sent = structs.replace(sent, key=message.key, reason=view.reason)
+            is_left_open = bool(message.key) and stage == "resolved" and message.notice.is_unobserved
+            sent = structs.replace(sent, key=message.key, is_left_open=is_left_open, reason=view.reason)
             self.log.record(subject, structs.replace(sent, is_refused=result.status == "refused"))
             self._link.sent_at = trio.current_time()
             self._changed_since.pop(subject, None)
@@ -185,10 +186,11 @@ class SharedMessages:
             return None
         keys = self.log.open_keys.get(due.notice.subject, [])
         for key in [key for key in keys if key != (last and last.key) and not self.log.is_key_in_use(key)]:
-            ended = due.notice.as_replaced()
-            result = await deliver(replace(due, notice=ended, stage="resolved", key=key))
-            if result.status not in SETTLED:
-                return result
+            if key not in self.log.left_open():
+                ended = due.notice.as_replaced()
+                result = await deliver(replace(due, notice=ended, stage="resolved", key=key))
+                if result.status not in SETTLED:
+                    return result
             keys.remove(key)
         return None
 

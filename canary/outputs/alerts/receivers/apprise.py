@@ -30,6 +30,7 @@ from canary.outputs.alerts.receiver import (
 )
 from canary.outputs.alerts.receivers.apprise_failures import failure_of
 from canary.outputs.alerts.receivers.apprise_services import (
+    ALWAYS_WAKE,
     BY_DEDUP,
     ID_PARAMETERS,
     AppriseTarget,
@@ -62,7 +63,8 @@ Chats show it as a colour; Opsgenie opens an alert, adds a note, or closes it. A
 
 @dataclass(frozen=True, slots=True)
 class _AppriseDestination(Destination):
-    gets_tickets: bool = True
+    gets_tickets: bool | None = None
+    """None: it depends on the service."""
 
 
 @dataclass(slots=True)
@@ -85,13 +87,15 @@ class Apprise(Receiver):
         **REPEAT_KEY,
         "tickets": (
             "`false` leaves out tickets and warnings, for a service that wakes a person for every alert. "
-            "Default: `true`."
+            "Default: `false` for GoAlert, incident.io and SIGNL4, else `true`."
         ),
     }
 
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         super().__init__(destination, around)
-        self._gets_tickets = not isinstance(destination, _AppriseDestination) or destination.gets_tickets
+        self._gets_tickets = (
+            destination.gets_tickets if isinstance(destination, _AppriseDestination) else None
+        )
         (urls,) = destination.urls
         targets = targets_in(urls.reveal())
         self._first_targets = {Secret(f"{target.url} {target.recipient}"): target for target in targets}
@@ -111,7 +115,8 @@ class Apprise(Receiver):
         elif urls.reveal() and (problem := _problem_in(urls.reveal())):
             table.problem("url_env" if table.has("url_env") else "url_file", problem)
         repeat_s, tickets = read_repeat(table), table.flag("tickets", True)
-        return _AppriseDestination(table.key, "apprise", (urls,), repeat_s=repeat_s, gets_tickets=tickets)
+        chosen = tickets if table.has("tickets") else None
+        return _AppriseDestination(table.key, "apprise", (urls,), repeat_s=repeat_s, gets_tickets=chosen)
 
     def addresses(self) -> dict[str, Secret]:
         if len(self._first_targets) == 1:
@@ -139,10 +144,20 @@ class Apprise(Receiver):
         )
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        if due.notice.is_mild and not self._gets_tickets:
+        if self._is_left_out(address, due):
             return AttemptResult("unneeded")
         due = replace(due, key=due.key or alert_key(due.notice.thread))
         return await attempt_in_thread(partial(self._send, address, due), ATTEMPT_S)
+
+    def _is_left_out(self, address: Secret, due: DueNotification) -> bool:
+        notice, needs = due.notice, self.needs(address)
+        if needs.keys and notice.over:
+            # Some services have only triggers and ends, and `CLOSED` must be neither. The end of a ticket is
+            # always sent, because `tickets` may have been set at its beginning.
+            return notice.is_unobserved and needs.updates_trigger
+        if self._gets_tickets is None:
+            return notice.is_mild and self._first_targets[address].scheme in ALWAYS_WAKE
+        return notice.is_mild and not self._gets_tickets
 
     def _send(self, address: Secret, due: DueNotification) -> AttemptResult:
         targets = self._targets_of(address)
@@ -187,7 +202,7 @@ class Apprise(Receiver):
             skip_delivered(self._deliveries[name].delivered)
         with if_unchanged():
             use_in_urllib3()
-        return _notify(self._services[name], due)
+        return _notify(self._services[name], due, keeps_alerts=target.scheme in ID_PARAMETERS)
 
 
 def _problem_in(text: str) -> str:
@@ -200,13 +215,14 @@ def _problem_in(text: str) -> str:
     return ""
 
 
-def _notify(service: "NotifyBase", due: DueNotification) -> AttemptResult:
+def _notify(service: "NotifyBase", due: DueNotification, keeps_alerts: bool) -> AttemptResult:
     import apprise
 
     notice = due.notice
     title, body, body_format = message_for(service, notice, due.stage)
-    is_warning = notice.is_unobserved or (notice.is_mild and due.stage == "opened")
-    kind = "warning" if is_warning else TYPES[due.stage]
+    kind = "warning" if notice.is_mild and due.stage == "opened" else TYPES[due.stage]
+    if notice.is_unobserved:  # a warning would open an alert that a person has resolved
+        kind = "info" if keeps_alerts else "warning"
     errors: list[BaseException] = []
 
     def keep_error(*_: object) -> None:

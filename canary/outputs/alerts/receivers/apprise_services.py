@@ -55,6 +55,9 @@ LOW_PRIORITY = {
 }
 """Scheme -> the parameter for an alert that is to wake no one."""
 
+ALWAYS_WAKE = ("goalert", "goalerts", "incidentio", "signl4")
+"""These get no priority, so a ticket would wake a person."""
+
 ALIAS_PATHS = {"note": "/notes", "close": "/close", "acknowledge": "/acknowledge", "delete": ""}
 """Apprise's action -> the end of its path in the Alert API of Opsgenie and Jira."""
 

@@ -5,7 +5,7 @@ https://developer.pagerduty.com/docs/send-alert-event.
 """
 
 import re
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Any, ClassVar
 
@@ -14,8 +14,8 @@ import msgspec
 from canary.config import Destination, Secret
 from canary.config.table import Table
 from canary.functions import TEXT
-from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, refusal_in
-from canary.outputs.alerts.notifications import TEXT_MAX, Notification, iso_time
+from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, Status, refusal_in
+from canary.outputs.alerts.notifications import TEXT_MAX, Notification, headline_of, iso_time
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Receiver, ReceiverNeeds, on_this_host, secret_keys
@@ -42,6 +42,14 @@ ALERTS_PATH, CHANGES_PATH = "/v2/enqueue", "/v2/change/enqueue"
 
 PAGERDUTY_SEVERITIES = ("critical", "error", "warning", "info")
 
+NO_CHANGE_EVENTS: dict[int, Status] = dict.fromkeys((400, 402, 403, 404), "unneeded")
+"""The answers after which a change event is left out. Not every account has such events."""
+
+
+@dataclass(frozen=True, slots=True)
+class _PagerDutyDestination(Destination):
+    gets_tickets: bool = False
+
 
 class PagerDuty(Receiver):
     about = "Canary sends alerts to PagerDuty, through its Events API v2."
@@ -49,6 +57,8 @@ class PagerDuty(Receiver):
         **secret_keys("routing_key", "the integration key"),
         "url": f"The URL that gets the events. Default: `{PAGERDUTY_URL}`.",
         "severity": "The severity of every page: `critical` (the default), `error`, `warning` or `info`.",
+        "tickets": "`true` sends tickets as alerts with the severity `warning`, for a service that sets the "
+        "urgency by severity. Default: `false`, which sends them as change events.",
     }
 
     @staticmethod
@@ -56,7 +66,10 @@ class PagerDuty(Receiver):
         url = table.exact_url("url") if table.has("url") else PAGERDUTY_URL
         key = table.secret("routing_key", _checked_routing_key)
         severity = table.choice("severity", PAGERDUTY_SEVERITIES, PAGERDUTY_SEVERITIES[0])
-        return Destination(table.key, "pagerduty", (Secret(url),), key, severity=severity)
+        tickets = table.flag("tickets", False)
+        return _PagerDutyDestination(
+            table.key, "pagerduty", (Secret(url),), key, severity=severity, gets_tickets=tickets
+        )
 
     def needs(self, address: Secret) -> ReceiverNeeds:
         # The status shows the keys. A routing key has 32 random characters, which so short a digest does not
@@ -78,22 +91,27 @@ class PagerDuty(Receiver):
         return self.destination.secret.reveal()
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        request = pagerduty_request(self.destination, address, due)
-        result = await self.around.sender.send(request)
-        is_closed = result.status == "accepted" and due.notice.is_unobserved and due.notice.over
-        if is_closed and request.url.endswith(ALERTS_PATH):
-            # An incident keeps its first title, and an end has no text, so this end looks like a repair.
-            # The change event is tried once, so that it never delays a page.
-            body = msgspec.json.encode({"routing_key": self._routing_key()} | _change_event(due.notice))
-            url = request.url.removesuffix(ALERTS_PATH) + CHANGES_PATH
-            await self.around.sender.send(replace(request, url=url, body=body))
-        return result
+        notice, destination = due.notice, self.destination
+        request = pagerduty_request(destination, address, due)
+        gets_tickets = isinstance(destination, _PagerDutyDestination) and destination.gets_tickets
+        # By default a service wakes a person for every severity. The end of a ticket is always sent, because
+        # `tickets` may have been set at its beginning.
+        would_wake = notice.is_mild and not notice.over and not gets_tickets
+        if not (would_wake or notice.is_unobserved):
+            return await self.around.sender.send(request)
+        if due.stage not in ("opened", "resolved") or not request.url.endswith(ALERTS_PATH):
+            return AttemptResult("unneeded")
+        body = msgspec.json.encode({"routing_key": self._routing_key()} | _change_event(due))
+        url = request.url.removesuffix(ALERTS_PATH) + CHANGES_PATH
+        return await self.around.sender.send(replace(request, url=url, body=body, final=NO_CHANGE_EVENTS))
 
 
-def _change_event(notice: Notification) -> dict[str, Any]:
+def _change_event(due: DueNotification) -> dict[str, Any]:
     """Return an event that PagerDuty lists with the service, and of which it notifies no person."""
-    details = {"description": notice.description, "incident": notice.subject}
-    return {"payload": {"summary": f"CLOSED {notice.summary}", "source": "canary", "custom_details": details}}
+    notice = due.notice
+    summary = f"{headline_of(notice, due.stage)} {notice.summary}"
+    details = {"description": notice.description, "incident": notice.subject, "alert": due.key}
+    return {"payload": {"summary": summary, "source": "canary", "custom_details": details}}
 
 
 def _checked_routing_key(text: str) -> str:

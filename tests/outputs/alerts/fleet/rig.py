@@ -193,8 +193,9 @@ class Agent(HttpSender):
         known = self.open[f"{name}-{self.name}"]
         self._report(replace(known, recovering=Recovering(known.last_failure_wall, self.wall() + 120)))
 
-    def sees_the_end(self, name: str = "i") -> None:
-        self._report(replace(self.open[f"{name}-{self.name}"], recovering=None, resolved_wall=self.wall()))
+    def sees_the_end(self, name: str = "i", **fields) -> None:
+        known = self.open[f"{name}-{self.name}"]
+        self._report(replace(known, recovering=None, resolved_wall=self.wall(), **fields))
 
     def _report(self, changed: Incident) -> Incident:
         self.open[changed.id] = changed

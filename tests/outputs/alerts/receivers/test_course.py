@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from canary.config import Alerts, Destination, Secret
-from canary.events import Change, IncidentChanged, Kind, Recovering
+from canary.events import Change, IncidentChanged, Kind, Recovering, Unobserved
 from canary.outputs.alerts.notifications import iso_time
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.queue import UPDATE_EVERY_S
@@ -140,8 +140,22 @@ async def test_each_service_wakes_a_person_twice_and_nothing_stays_open(tmp_path
     assert stages == ["opened", "opened", "updated", "updated", "updated", "resolved"]
 
 
+async def test_closed_leaves_the_alert_open_wakes_no_one_and_the_next_incident_pages(
+    tmp_path, clock, by_apprise
+):
+    closed = replace(incident(), resolved_wall=AT + 60, unobserved=Unobserved.RESTARTED)
+    second = incident(name="i2")
+    states = incident(), closed, second, replace(second, resolved_wall=AT + 180)
+    await play(tmp_path / "journal", clock, list(map(pager, PAGERS)), states)
+    for scheme, (_, closing, _) in PAGERS.items():
+        texts = [text for text in by_apprise[scheme] if not any(note in text for note in NOTES)]
+        keys = [re.search("canary-[0-9a-f]{32}", text)[0] for text in texts]
+        assert [closing in text for text in texts] == [False, False, True], scheme
+        assert keys[0] != keys[1] == keys[2], scheme
+
+
 async def test_a_ticket_has_a_low_priority_or_is_left_out_until_it_pages(tmp_path, clock, by_apprise):
-    destinations = [pager(scheme, tickets=bool(low)) for scheme, (_, _, low) in PAGERS.items()]
+    destinations = [pager(scheme) for scheme in PAGERS]
     await play(tmp_path / "journal", clock, destinations, [replace(incident(), is_ticket=True), incident()])
     for scheme, (_, closing, low) in PAGERS.items():
         *tickets, page = [text.lower() for text in by_apprise[scheme] if closing not in text]

@@ -10,14 +10,24 @@ from msgspec import structs
 
 from canary.config import Alerts, Destination, Secret
 from canary.events import Change, Kind, Unobserved
-from canary.outputs.alerts.attempt import HttpSender
+from canary.outputs.alerts.attempt import SETTLED, HttpSender
 from canary.outputs.alerts.notifications import TEXT_MAX
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers.pagerduty import SUMMARY_MAX, PagerDuty, pagerduty_event
 from tests.journal.journals import opened
-from tests.outputs.alerts.notices import AT, HERE, QUICK, TRACES, blind, told, told_widely, wrong_clock
+from tests.outputs.alerts.notices import (
+    AT,
+    HERE,
+    QUICK,
+    TRACES,
+    blind,
+    configured,
+    told,
+    told_widely,
+    wrong_clock,
+)
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident_changed
 
@@ -111,16 +121,36 @@ async def test_an_event_that_was_refused_with_an_old_routing_key_is_sent_with_th
     assert "HTTP 400, PagerDuty rejects the event; check the routing key" in complaints[0]
 
 
-@pytest.mark.parametrize("unobserved", [None, Unobserved.MOVED])
-async def test_only_an_end_that_no_test_has_shown_is_followed_by_a_change_event(unobserved):
+async def sent(due: DueNotification, status: int = 202, **keys: object) -> list[tuple[str, str]]:
+    """Return the path of each request, with its action or else its first word."""
+    with Receiver(lambda _: status) as service:
+        url = f"{service.url}/v2/enqueue"
+        destination = configured("pagerduty", {"KEY": KEY}, url=url, routing_key_env="KEY", **keys)
+        pager = PagerDuty(destination, Surroundings(HttpSender(), Random(0), pytest.fail))
+        assert (await pager.send(Secret(url), due)).status in SETTLED
+    return [
+        (one.path, one.json.get("event_action") or one.json["payload"]["summary"].split()[0])
+        for one in service.requests
+    ]
+
+
+async def test_only_an_end_with_proof_resolves_the_alert():
     end = told(Change.RESOLVED)
-    end = replace(end, incident=structs.replace(end.incident, unobserved=unobserved))
-    with Receiver() as service:
-        url = Secret(f"{service.url}/v2/enqueue")
-        around = Surroundings(HttpSender(), Random(0), pytest.fail)
-        pager = PagerDuty(Destination("pager", "pagerduty", (url,), Secret(KEY)), around)
-        await pager.send(url, DueNotification(end, "resolved", None, 0))
-    resolve, *changes = service.requests
-    assert resolve.json["event_action"] == "resolve"
-    shown = [(change.path, change.json["payload"]["summary"]) for change in changes]
-    assert shown == ([("/v2/change/enqueue", f"CLOSED {end.summary}")] if unobserved else [])
+    assert await sent(DueNotification(end, "resolved", None, 0)) == [("/v2/enqueue", "resolve")]
+    closed = replace(end, incident=structs.replace(end.incident, unobserved=Unobserved.MOVED))
+    for status in (202, 403):
+        found = await sent(DueNotification(closed, "resolved", None, 0), status)
+        assert found == [("/v2/change/enqueue", "CLOSED")]
+
+
+@pytest.mark.parametrize(("notice", "word"), [(told(is_ticket=True), "TICKET"), (wrong_clock(), "WARNING")])
+async def test_a_ticket_opens_an_alert_only_with_the_key_tickets(notice, word):
+    opened, updated = (DueNotification(notice, stage, None, 0) for stage in ("opened", "updated"))
+    assert await sent(opened) == [("/v2/change/enqueue", word)]
+    assert await sent(updated) == []
+    assert await sent(opened, tickets=True) == [("/v2/enqueue", "trigger")]
+
+
+async def test_the_alert_of_a_ticket_is_resolved_after_the_key_tickets_was_removed():
+    end = DueNotification(told(Change.RESOLVED, is_ticket=True), "resolved", None, 0)
+    assert await sent(end) == [("/v2/enqueue", "resolve")]
