@@ -94,6 +94,9 @@ class Support:
     quiet_advice: str = ""
     """If that client may send more: what to configure. An idle timeout is then only a warning,
     unless the shard has `quiet = true`."""
+    is_default: bool = False
+    """For `login`: whether repeating it harms neither the chat nor the canaries' sessions. It is then probed
+    unless the shard has `test_login = false`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,6 +364,9 @@ class Capabilities:
     """What the operator must prepare in the chat, in sentences."""
     caution: str = ""
     """What the operator must know before the first heartbeat is sent, in sentences."""
+    login_gap: str = "the driver does not test it by default"
+    """Why logging in is not tested unless `functions` lists it, as a clause for people. Empty if each new
+    session logs in, or if the function `login` `is_default`."""
     to_remove_earlier: str = ""
     """If the heartbeats of earlier runs are not deleted: how the operator changes that, as a clause."""
     shares_accounts: bool = False

@@ -27,7 +27,7 @@ from canary.capabilities import Limits
 from canary.config import Config, ConfigError, Entry, Heartbeats, Problem, Shard
 from canary.config.records import ShardTiming
 from canary.events import Canary, CanaryName, Route, Shape
-from canary.functions import TEXT
+from canary.functions import TEXT, Trait
 from canary.probe_plan import ProbeGroup, busiest, probe_groups
 from canary.wire import longest_id
 
@@ -471,8 +471,15 @@ def _with_functions(config: Config, shards: Sequence[Shard], only: Sequence[str]
                 if not only or one.name in only
             ),
         )
-        for shard in shards
+        for shard in (_without_defaults(shard, only) for shard in shards)
     ]
+
+
+def _without_defaults(shard: Shard, only: Sequence[str]) -> Shard:
+    """Return the shard for a check or gate, whose start logs in. A function in `only` counts as listed."""
+    kept = (one for one in shard.functions if not one.is_default or one.name in only)
+    functions = tuple(replace(one, traits=one.traits & ~Trait.BY_DEFAULT) for one in kept)
+    return replace(shard, functions=functions)
 
 
 def _laned_shard(shard: Shard, lane: int) -> Shard:

@@ -172,7 +172,8 @@ def _team(shard: Shard, entries: Sequence[Entry]) -> Team:
     common = channel_for(shard.channel, "team", f"{shard.region} {entry_names}")
     channels: dict[str, tuple[Canary, ...]] = {}
     team = Team(users, channels, shard.channel, common)
-    if members := tuple(user for role in IN_COMMON_CHANNEL for user in users.get(role, ())):
+    in_common = [role for role in IN_COMMON_CHANNEL if role in roles_of(shard.listed_functions)]
+    if members := tuple(user for role in in_common for user in users[role]):
         channels[common] = members
     for role, of_role in users.items():
         for user in of_role:
@@ -207,7 +208,7 @@ def _group(shard: Shard, function: Function, teams: tuple[Team, ...]) -> ProbeGr
         probers * messages,
         teams,
         caveat,
-        period_min_s,
+        function.period_s if function.is_default and period_min_s else period_min_s,
     )
 
 

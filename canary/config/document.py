@@ -29,7 +29,7 @@ from canary.config.capacity import SUMS_BYTES_PER_ROUTE
 from canary.config.headers import header_value, read_headers
 from canary.config.maintenance import read_maintenance
 from canary.config.objectives import read_objectives
-from canary.config.probes import read_functions, read_probes
+from canary.config.probes import read_functions, read_probes, with_login_probe
 from canary.config.records import (
     RENEW_PERIODS_MIN,
     Config,
@@ -433,7 +433,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         kubernetes_service=_kubernetes_service(table),
         session_down_s=table.duration("session_down", 0.0),
     )
-    shard = with_browser_keys(shard, table)
+    shard = with_browser_keys(with_login_probe(shard, table, probes), table)
     check_balancing(table, shard)
     _check_removal(table, shard)
     if shard.users and driver.users_gap:

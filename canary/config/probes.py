@@ -4,9 +4,12 @@ from dataclasses import replace
 
 from canary.capabilities import Capabilities
 from canary.config.addresses import listen_address
-from canary.config.records import Probes, ProbeSettings
+from canary.config.records import Probes, ProbeSettings, Shard
 from canary.config.table import WEB, Table, suggestion
-from canary.functions import FUNCTIONS, TEXT, Function
+from canary.functions import FUNCTIONS, LOGIN, TEXT, Function, Trait
+
+LIMITED_LOGINS = 3
+"""Where logins are limited, all probers together make at most this many by default in the shortest period."""
 
 
 def read_probes(section: Table) -> Probes:
@@ -71,6 +74,23 @@ def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[
                 f"{problem}; set a shorter `deadline` or a longer `period` in [probes.{function.name}]",
             )
     return functions
+
+
+def with_login_probe(shard: Shard, table: Table, probes: Probes) -> Shard:
+    """Return the shard with the function `login`, if it is to be probed by default."""
+    shard = replace(shard, test_login=table.flag("test_login", True))
+    if any(function.name == LOGIN for function in shard.functions):
+        if not shard.test_login:
+            table.problem("test_login", "is false, but `functions` lists `login`; remove one of the two")
+        return shard
+    support = shard.driver.functions.get(LOGIN)
+    if support is None or not support.is_default or not shard.test_login:
+        return shard
+    safe_period_s = support.period_min_s * len(shard.entries) / LIMITED_LOGINS
+    login = function_of(LOGIN, shard.driver, replace(probes, period_s=max(probes.period_s, safe_period_s)))
+    deadline_s = min(login.deadline_s, login.period_s)
+    login = replace(login, deadline_s=deadline_s, traits=login.traits | Trait.BY_DEFAULT)
+    return replace(shard, functions=(login, *shard.functions))
 
 
 def function_of(name: str, driver: Capabilities, probes: Probes) -> Function:

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from canary.capabilities import Capabilities
 from canary.config.proxies import split_proxies
-from canary.functions import Function
+from canary.functions import LOGIN, Function
 
 WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 """The weekdays as `RecurringMaintenance` has them, in the order of `datetime.date.weekday`."""
@@ -253,7 +253,8 @@ class Shard:
     Not needed if `certificate_file` contains it.
     """
     functions: tuple[Function, ...] = ()
-    """The functions to probe besides text messages. The page "Drivers" lists those of each driver."""
+    """The functions to probe besides text messages and the default `login`. The page "Drivers" lists those
+    of each driver."""
     secrets: Mapping[str, Secret] = field(default_factory=dict)
     """Further secrets that only this driver has."""
     channel_count: int = 2
@@ -319,6 +320,22 @@ class Shard:
     session_down_s: float = 0.0
     """How long a test client of this shard may be without a session. If neither the shard nor `[detection]`
     sets it, it is 40s for a shard that finds its nodes in DNS, which may list a stopped node for 30 s."""
+    test_login: bool = True
+    """Whether an agent probes the function `login` although `functions` does not list it. It does so only
+    where repeating the login is harmless, and otherwise its status names the reason."""
+
+    @property
+    def listed_functions(self) -> tuple[Function, ...]:
+        """`functions` without the one that is probed by default."""
+        return tuple(function for function in self.functions if not function.is_default)
+
+    @property
+    def login_gap(self) -> str:
+        """Why logging in is not tested, as a clause for people. Empty if it is."""
+        if any(function.name == LOGIN for function in self.functions):
+            return ""
+        has_probe = LOGIN in self.driver.functions and self.driver.functions[LOGIN].is_default
+        return "it has `test_login = false`" if has_probe and not self.test_login else self.driver.login_gap
 
     @property
     def balancer_cookies(self) -> tuple[str, ...]:

@@ -19,13 +19,14 @@ from canary.functions.record import (
     SharedStep,
     Trait,
 )
-from canary.functions.table import ARRIVE_ALTERED, DEADLINE_S, DO_NOT_ARRIVE, FUNCTIONS
+from canary.functions.table import ARRIVE_ALTERED, DEADLINE_S, DO_NOT_ARRIVE, FUNCTIONS, LOGIN
 
 __all__ = [
     "ARRIVE_ALTERED",
     "DEADLINE_S",
     "DO_NOT_ARRIVE",
     "FUNCTIONS",
+    "LOGIN",
     "TEXT",
     "Cost",
     "Function",

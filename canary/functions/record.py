@@ -96,6 +96,10 @@ class Trait(Flag):
     """Each of its routes is a direct chat of two users."""
     LOGS_IN = auto()
     """A probe presents the credentials of its account, which makes only one login at a time."""
+    BY_DEFAULT = auto()
+    """The configuration sets this for a function that the shard does not list. Its user has no session and no
+    channel, and a check or a gate leaves it out. Without a result it is named as not tested, and the agent is
+    still green."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,6 +172,10 @@ class Function:
     cost: Cost
     wording: FunctionWording
     traits: Trait
+
+    @property
+    def is_default(self) -> bool:
+        return Trait.BY_DEFAULT in self.traits
 
     @property
     def is_local(self) -> bool:

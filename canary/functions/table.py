@@ -22,6 +22,9 @@ DEADLINE_S = 15.0
 DO_NOT_ARRIVE, ARRIVE_ALTERED = "[do|did] not arrive", "[arrive|arrived] altered"
 """The usual words for `FunctionWording.missing` and `FunctionWording.wrong`."""
 
+LOGIN = "login"
+"""The name of the function that is probed by default."""
+
 _EVENT_ROUTING = "how the nodes pass this type of event to each other"
 
 _MESSAGES_TO_IDLE = 1.1
@@ -29,7 +32,7 @@ _MESSAGES_TO_IDLE = 1.1
 
 _RECORDS = (
     Function(
-        name="login",
+        name=LOGIN,
         title="logins",
         works="a user can log in with its credentials",
         period_s=EVERY_NODE_S,

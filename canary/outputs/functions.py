@@ -13,13 +13,14 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
+from canary.config import Shard
 from canary.events import FailureRecord, Incident, Kind, Probed, Tier
 from canary.functions import FUNCTIONS, TEXT
 from canary.judge.probe_results import FunctionState, failed_step_text
 from canary.judge.spotcheck.functions import CheckedFunction, check_functions
 from canary.lists import first_names_text
 from canary.outputs.briefing import short_headline
-from canary.outputs.text import one_line
+from canary.outputs.text import duration_text, one_line
 from canary.probe_plan import TEAM_MAX, ProbeGroup
 
 OK, SUSPECT, PAGE = (tier.value for tier in Tier)
@@ -165,6 +166,15 @@ def failure_text(probed: Probed) -> str:
     return one_line(first_text)[:REASON_MAX]
 
 
+def untested_login_text(shard: str, reason: str) -> str:
+    return f"Logging in is not tested on {shard}: {reason.removesuffix('.')}."
+
+
+def untested_logins(shards: Iterable[Shard]) -> list[str]:
+    """Return a sentence for each shard whose settings leave logging in untested."""
+    return [untested_login_text(shard.name, shard.login_gap) for shard in shards if shard.login_gap]
+
+
 def switched_off_text(name: str, reason: str, remedy: str) -> str:
     """Return a sentence without an end about a function that the chat does not offer or permit."""
     return f"{name} is switched off in the chat ({reason}); {remedy.removesuffix('.')}"
@@ -235,18 +245,33 @@ class LatestProbes:
         """Return the state of each function at the monotonic time `now`, gravest first.
 
         `incidents` are all open ones. `nodes` are those that canaries use now: of a shard whose nodes come
-        and go, no other is named.
+        and go, no other is named. A function that is probed by default and has no result is left to
+        `untested`.
         """
         statuses = []
         for group in self.groups:
             parts = parts_about(incidents, group.shard, group.function.name)
             status = _status(group, self._current(group, now), parts)
+            if group.function.is_default and status.state == UNKNOWN_STATE:
+                continue
             if group.canaries[0].entry:
                 status = replace(
                     status, nodes={node: one for node, one in status.nodes.items() if node in nodes}
                 )
             statuses.append(status)
         return sorted(statuses, key=_gravest_first)
+
+    def untested(self, now: float, incidents: Collection[Incident]) -> list[str]:
+        """Return a sentence for each function that `statuses` leaves out."""
+        sentences = []
+        for group in (group for group in self.groups if group.function.is_default):
+            current = self._current(group, now)
+            status = _status(group, current, parts_about(incidents, group.shard, group.function.name))
+            if status.state == UNKNOWN_STATE:
+                period = duration_text(group.function.period_s)
+                reason = status.text if current else f"its first probe is still to come, within {period}"
+                sentences.append(untested_login_text(group.shard, reason))
+        return sentences
 
     def first_wait_s(self, status: FunctionStatus) -> float:
         """Return how long the first probes of a function take at most. 0 if an agent begins with them."""

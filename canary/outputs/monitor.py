@@ -123,6 +123,7 @@ class MonitorConfig:
     """The agent's shards, if its regions watch further ones."""
     on_listening: Callable[[str, int], None] = lambda host, port: None
     has_one_account: bool = False
+    untested_logins: Sequence[str] = ()
     reserve: Sequence[Canary] = ()
     port_fallback: bool = False
     """As in `[metrics]`."""
@@ -225,6 +226,7 @@ class _Measuring:
             external_url=monitor.external_url,
             homes=monitor.homes,
             only_shards=monitor.only_shards,
+            untested_logins=monitor.untested_logins,
             config=os.fsencode(monitor.ports.config or "").decode(errors="replace"),
         )
 

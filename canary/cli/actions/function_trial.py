@@ -11,6 +11,7 @@ from canary.config import Config, Shard
 from canary.config.probes import function_of
 from canary.errors import UserError, innermost_errors
 from canary.events import Event, Probed
+from canary.functions import LOGIN
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction, check_functions
 from canary.plan import Plan, make_plan, spot_check
@@ -37,6 +38,9 @@ def obstacle(config: Config, shard: Shard, name: str) -> str:
 def initial_obstacle(config: Config, shard: Shard, name: str) -> str:
     """Return why `canary init` does not try a function, or an empty text."""
     reason, tried = obstacle(config, shard, name), shard.driver.initial_functions
+    if name == LOGIN and not reason and shard.driver.topology.is_described:
+        # A listed login is repeated even if it leaves sessions in the chat, so the operator must list it.
+        return shard.login_gap or "tested by default, so it need not be listed"
     if reason or tried is None or name in tried:
         return reason
     return "not tried, to spare the chat further accounts, connections and logins"

@@ -250,8 +250,8 @@ class _RunResult:
         shares = {}
         for group in self.plan.probes:
             share = self.probes.get((group.shard, group.function.name), Availability()).share
-            is_early = only_due and share is None and self.for_s < 2 * group.function.period_s
-            if share != 1 and not is_early:
+            needs_result = not group.function.is_default and self.for_s >= 2 * group.function.period_s
+            if share != 1 and (share is not None or needs_result or not only_due):
                 shares[f"{group.function.name} on {group.shard}"] = share
         return shares
 

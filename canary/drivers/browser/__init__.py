@@ -19,7 +19,7 @@ from dataclasses import replace
 
 from canary.capabilities import Acceptance, Capabilities, Limits, Repeat
 from canary.config.table import Table
-from canary.drivers.browser.description import CANARIES_MIN, read_description
+from canary.drivers.browser.description import CANARIES_MIN, BrowserDescription, read_description
 from canary.drivers.browser.driver import account_names, open_driver
 from canary.drivers.browser.guide import GUIDE
 from canary.events import Oracle
@@ -40,7 +40,16 @@ def _of_shard(table: Table) -> Capabilities:
         description=description,
         has_one_account=description.has_one_account,
         renew_s=description.reload_s,
+        login_gap=_login_gap(description),
     )
+
+
+def _login_gap(description: BrowserDescription) -> str:
+    if description.script.state_file:
+        return "its pages use a saved login"
+    if description.uses_secret:
+        return "its pages log in only at their start, because each login may leave a session in the chat"
+    return "" if description.script.login else "the shard has no steps in `login`"
 
 
 CAPABILITIES = Capabilities(

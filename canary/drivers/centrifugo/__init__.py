@@ -60,6 +60,7 @@ CAPABILITIES = Capabilities(
     actions=frozenset(HANDLERS),
     notices=frozenset(MATCHERS),
     gaps=GAPS,
+    login_gap="your application logs users in, and the chat only checks their tokens",
     initial_channels=24,
     users_gap="",
     initial_users=24,

@@ -11,6 +11,7 @@
     steps/           sends over them, and reads answers and deliveries
     history.py       lookups
     probes.py        the functions besides new messages
+    login_probe.py   repeats the login, where that is harmless
     removal.py       deletes old heartbeats
     access.py        tries the rooms at the start
     room_ids.py      finds a room by its name
@@ -39,6 +40,7 @@ from canary.drivers.custom.description import Description
 from canary.drivers.custom.driver import CustomDriver, SearchingDriver
 from canary.drivers.custom.guide import GUIDE
 from canary.drivers.custom.limits import UNKNOWN_LIMITS
+from canary.drivers.custom.login_probe import login_gap
 from canary.drivers.custom.probes import ACTIONS, NOTICES, functions_of, gaps_of
 from canary.drivers.custom.reading import read_description
 from canary.drivers.network import Network, Sockets
@@ -95,6 +97,7 @@ def described(table: Table, driver: Capabilities) -> Capabilities:
         has_one_account=has_one_account(description, uses_secret, table.has("token_command")),
         functions=functions_of(description),
         gaps=gaps_of(description),
+        login_gap=login_gap(description),
         deletes_probes="delete" in description.events,
         removes_heartbeats=description.deletes_by_id,
         to_remove_earlier="" if description.old_messages else "describe `old_messages`",

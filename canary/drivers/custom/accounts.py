@@ -132,7 +132,7 @@ class Accounts:
         password_steps = [step for step in description.login if _has_secret(step)]
         self._login_has_password = bool(password_steps)
         self._login_shows_refusal = any(map(_shows_refusal, password_steps))
-        self._connect_has_password = not self.can_expire and _connects_with_secret(description)
+        self._connect_has_password = not self.can_expire and connects_with_secret(description)
 
     def user(self, canary: Canary) -> str:
         return self._users.name(canary.name)
@@ -303,9 +303,21 @@ class Accounts:
         is_new = login.number is not None and not login.is_used
         return is_new and self._login_has_password and not self._login_shows_refusal
 
+    def needs_session_as_proof(self, canary: Canary) -> bool:
+        """Return True if only a session can show whether the chat has accepted the last login."""
+        return self._is_unproven(self._login(canary))
+
+    def keep_apart(self, canary: Canary) -> None:
+        """Call `LoginPolicy.keep_apart` for the account of a canary."""
+        self._policy(canary).keep_apart(self.user(canary))
+
+    def was_refused(self, canary: Canary) -> bool:
+        return self._policy(canary).was_refused(self.user(canary))
+
     async def try_login(self, canary: Canary) -> None:
         """Run the step `login`, and keep what it takes in place of the earlier login. Raises as `values`."""
         self._keep_login(canary, await self._log_in(canary, await self.values(canary)))
+        self._login(canary).is_used = False
 
     async def register(
         self, canary: Canary, send_frames: Callable[[Canary, Values], Awaitable[None]]
@@ -538,7 +550,7 @@ def _has_secret(step: DescribedStep) -> bool:
     return "secret" in placeholders([step.url, step.body, step.frame, dict(step.headers)])
 
 
-def _connects_with_secret(description: Description) -> bool:
+def connects_with_secret(description: Description) -> bool:
     connect = description.connect
     names = placeholders([connect.path, dict(connect.query), dict(connect.headers), connect.auth])
     return "secret" in names or any(map(_has_secret, connect.hello))

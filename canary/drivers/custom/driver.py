@@ -64,7 +64,7 @@ class CustomDriver(CustomProbes):
         # A heartbeat to persons is several messages already.
         self.speedup_max = 1 if self._description.of_recipient else inf
         super().__init__(
-            self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
+            shard, self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
         )
         self._accounts = self._clients.accounts
         self._delays_s: dict[HeartbeatId, float] = {}

@@ -17,9 +17,9 @@ import trio
 
 from canary.bounded import put_bounded
 from canary.capabilities import Support
+from canary.config import Shard
 from canary.drivers import (
     Accepted,
-    AttachError,
     LoginExpired,
     LoginHeld,
     LookFailed,
@@ -30,6 +30,7 @@ from canary.drivers.custom.clients import Clients
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import to_json
+from canary.drivers.custom.login_probe import LoginProbe, login_gap
 from canary.drivers.custom.quoting import text_of
 from canary.drivers.custom.reading.events import EVENTS
 from canary.drivers.custom.session import MARK, CustomSession
@@ -104,7 +105,9 @@ def functions_of(description: Description) -> dict[str, Support]:
     """Return the functions that can be probed with a description."""
     gaps = gaps_of(description)
     supports = {name: Support(is_described=name in description.events) for name in DESCRIBABLE}
-    supports["login"] = Support(period_min_s=description.login_period_s)
+    supports["login"] = Support(
+        period_min_s=description.login_period_s, is_default=not login_gap(description)
+    )
     quiet = description.connect.quiet
     supports["idle_session"] = Support(
         keeps_quiet=quiet is not False, quiet_advice="" if quiet else QUIET_ADVICE
@@ -151,8 +154,9 @@ class _Expected:
 class CustomProbes:
     """The base class of `CustomDriver`, which implements `ProbeDriver`."""
 
-    def __init__(self, description: Description, clients: Clients) -> None:
+    def __init__(self, shard: Shard, description: Description, clients: Clients) -> None:
         self._description = description
+        self._login_probe = LoginProbe(shard, description, clients)
         self._clients: Clients = clients
         self._posts: dict[str, str] = {}
         """The id of each message by its mark, the oldest first."""
@@ -259,11 +263,7 @@ class CustomProbes:
             return await self._clients.accounts.values(user)
 
     async def _log_in(self, user: Canary) -> Performed:
-        try:
-            with self._clients.without_secrets():
-                await self._clients.accounts.try_login(user)
-        except AttachError as error:
-            raise SendRefused(str(error)) from error
+        await self._login_probe.log_in(user)
         performed = _answered_now(user)
         await self._clients.accounts.logouts.end_unused()
         return performed

@@ -103,11 +103,16 @@ class Recipe:
 
     def _of_shard(self, shard: Table) -> Capabilities:
         self._read_pages(shard)
+        has_token = self._about.with_user and not shard.any_of("user", "accounts")
         shard.values = _overridden(self._defaults_for(shard), shard.values)
         known = replace(self.CAPABILITIES, options=(), guide=custom.CAPABILITIES.guide)
         driver = custom.described(shard, known)
         # The operator has not written the tables of `events`, so only `functions` switches their probes on.
         functions = {name: replace(one, is_described=False) for name, one in driver.functions.items()}
+        if has_token:
+            gap = "the secret is a token; give `user`, and its password as the secret"
+            driver = replace(driver, login_gap=gap)
+            functions = {name: replace(one, is_default=False) for name, one in functions.items()}
         return replace(driver, title=known.title, functions=functions)
 
     def _page(self, url: str) -> _PageAddress:

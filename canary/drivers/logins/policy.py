@@ -113,6 +113,7 @@ class LoginPolicy:
         self._account_turns: dict[str, trio.Lock] = {}
         self._failed_logins: set[tuple[str, str]] = set()
         """Each account and node whose last login has failed."""
+        self._apart: set[str] = set()
         self._node_turns: dict[str, trio.Lock] = {}
         self._accepted_at: dict[str, float] = {}
         """When each address last accepted the password."""
@@ -240,6 +241,10 @@ class LoginPolicy:
             if is_proof:
                 self.record_success(account, url)
 
+    def keep_apart(self, account: str) -> None:
+        """Let the refusals of an account that may not exist pause no other account."""
+        self._apart.add(account)
+
     def was_refused(self, account: str) -> bool:
         """Return whether the chat refused the present secret at the last login of `account`."""
         return LoginScope(self._fingerprint(), account) in self._memory.passwords
@@ -288,6 +293,8 @@ class LoginPolicy:
     def _scopes(self, account: str, url: str, is_repetition: bool) -> dict[LoginScope, int]:
         """Return the scopes of a login, each with how many refusals in a row start its first pause."""
         secret = self._fingerprint()
+        if account in self._apart:
+            return {LoginScope(secret, account): 1}
         return {
             LoginScope(secret, account): 1,
             LoginScope(secret, url=_node_at(url), is_repetition=is_repetition): NODE_REFUSALS,

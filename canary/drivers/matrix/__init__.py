@@ -26,6 +26,7 @@ from canary.drivers.network import Network, Sockets
 from canary.drivers.tokens import IssuedTokens
 from canary.drivers.web.calls import ShardCalls
 from canary.events import Oracle, Topology
+from canary.functions import LOGIN
 
 
 def _of_shard(table: Table) -> Capabilities:
@@ -36,7 +37,11 @@ def _of_shard(table: Table) -> Capabilities:
     has_passwords = table.values.get("login", SECRET) == SECRET and "token_command" not in table.values
     if has_passwords and not table.values.get("sessions"):
         gap = "without `sessions`, each start would log them all in, which Synapse allows only a few times"
-        capabilities = replace(capabilities, users_gap=gap)
+        login_gap = "without `sessions`, the starts use up the few logins that Synapse allows; set that key"
+        capabilities = replace(capabilities, users_gap=gap, login_gap=login_gap)
+    elif has_passwords:
+        functions = {**SUPPORT, LOGIN: replace(SUPPORT[LOGIN], is_default=True)}
+        capabilities = replace(capabilities, functions=functions, login_gap="")
     return with_federation(capabilities, table)
 
 
@@ -99,6 +104,7 @@ CAPABILITIES: Capabilities = Capabilities(
     users_gap="",
     browser_keys=("origin",),
     functions=SUPPORT,
+    login_gap="the test clients have access tokens, and no passwords",
     actions=ACTIONS,
     notices=NOTICES,
     secrets=SECRETS,

@@ -87,7 +87,7 @@ class MatrixDriver(MatrixProbes):
         # Heartbeats at a shorter period show that the operator has raised the limits.
         allowance = Allowance(shard.options["sessions"], wall, is_raised=period_s < EVENTS.interval_s)
         super().__init__(shard, self._logged_in, allowance, wall)
-        self._has_few_calls = len(shard.channels) <= FEW_ROOMS and not shard.functions
+        self._has_few_calls = len(shard.channels) <= FEW_ROOMS and not shard.listed_functions
         # Logins that an earlier command has used up are missing to the probes of a later one.
         self._counts_logins = bool(shard.functions or (shard.options["sessions"] and not allowance.is_raised))
         self._has_pairs = shard.options.get("rooms") == PAIRS

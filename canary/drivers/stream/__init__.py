@@ -59,6 +59,7 @@ CAPABILITIES = Capabilities(
     actions=ACTIONS,
     notices=NOTICES,
     gaps=GAPS,
+    login_gap="your application logs users in, and the chat only checks their tokens",
     removes_heartbeats=True,
     hosted_domains=("stream-io-api.com",),
     initial_channels=24,

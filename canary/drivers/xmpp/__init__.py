@@ -74,6 +74,7 @@ CAPABILITIES: Capabilities = Capabilities(
     actions=frozenset(HANDLERS),
     notices=frozenset(MATCHERS),
     gaps=GAPS,
+    login_gap="",  # each new connection logs in
     deletes_probes=False,  # a retraction would only be one more message in the archive
     clean_up=(
         "on ejabberd, run the clean-up of docs/howto/xmpp.md daily; "

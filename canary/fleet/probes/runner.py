@@ -78,6 +78,7 @@ class ShardProbes:
         self._account_tests = [
             AccountTests(entries, shard.run.epoch, can_post, shard.reporter.tell)
             for entries in shard.entries_by_team
+            if shard.config.listed_functions  # otherwise its users only log in
         ]
         self._schedules: list[ProbeSchedule] = []
         """Empty until the probes can begin."""

@@ -141,6 +141,12 @@ class ProbeSchedule:
         return self.entries[addressed_place(self.place, number, len(self.entries))]
 
 
+def _only_limited_logins(shard: ProbedShard, functions: Sequence[Function]) -> bool:
+    # At the start, the canaries need what the chat's limit on logins allows.
+    supports = shard.config.driver.functions
+    return all(function.is_default and supports[function.name].period_min_s for function in functions)
+
+
 def new_schedules(shard: ProbedShard) -> Iterator[ProbeSchedule]:
     """Yield a schedule for each prober and each set of functions that share rounds.
 
@@ -157,7 +163,7 @@ def new_schedules(shard: ProbedShard) -> Iterator[ProbeSchedule]:
         slot_s = 0.0 if shard.run.is_brief else period_s / len(shard.entries)
         # If cron starts a run every `gap_s`, an opening round in each would probe a function with a longer
         # period more often than configured. For an agent that keeps running, `gap_s` is inf.
-        needs_opening = period_s <= shard.run.gap_s
+        needs_opening = period_s <= shard.run.gap_s and not _only_limited_logins(shard, functions)
         # The start is random, so that shards and agents do not probe at the same moments.
         team_slot = shard.run.random.random()
         for entries in shard.entries_by_team:

@@ -22,7 +22,7 @@ from canary.fleet.probes.open_batches import OpenBatches
 from canary.fleet.probes.shard import ProbedShard
 from canary.fleet.probes.users import BACKOFF_FIRST_S, ProbeUser
 from canary.functions import Role
-from canary.probe_plan import changes_membership
+from canary.probe_plan import changes_membership, roles_of
 from canary.supervision import keep_running
 
 CONNECTED = (Role.PROBER, Role.PEER, Role.IDLE, Role.LONG_IDLE)
@@ -55,8 +55,9 @@ class UserUpkeep:
         self._run = shard.run
         self._connected: list[ProbeUser] = []
         """The users that always have a session."""
+        roles = [role for role in roles_of(shard.config.listed_functions) if role in CONNECTED]
         for entry in shard.entries:
-            self._connected += [user for role, user in entry.users.items() if role in CONNECTED]
+            self._connected += [user for role, user in entry.users.items() if role in roles]
         self.obstacle: DriverError | NotJudged | None = NotJudged("no test client has a session on the shard")
         """Why the users are not prepared. None if they are."""
         self.may_schedule = trio.Event()
@@ -170,6 +171,8 @@ class UserUpkeep:
             await self._chat.perform(prober, removal)
 
     async def _sweep(self, age_s: float) -> None:
+        if not self._shard.config.listed_functions:
+            return  # logins leave nothing
         before_wall = trio.current_time() + self._shard.reporter.wall_offset_s - age_s
         try:
             async with self._chat.calling(f"the clean-up of shard {self._shard.config.name}"):

@@ -267,6 +267,8 @@ class AgentStatus(Struct, frozen=True):
     lacks_nodes: bool = False
     """True if a known node or the delivery between nodes is not tested, and the configuration does not
     accept that. `state` is then not `ok`."""
+    untested_logins: tuple[str, ...] = ()
+    """A sentence for each shard on which logging in is not tested, with the reason."""
 
     @property
     def place(self) -> str:
@@ -302,7 +304,12 @@ class AgentStatus(Struct, frozen=True):
             for one in self.agent_acknowledgements
             for name in one.incidents[:1]
         ]
-        return [*map(maintenance_text, self.maintenance), *acknowledged, *self.untested]
+        return [
+            *map(maintenance_text, self.maintenance),
+            *acknowledged,
+            *self.untested,
+            *self.untested_logins,
+        ]
 
 
 def agent_name(regions: Iterable[str], instance: str = "", only_shards: Sequence[str] = ()) -> str:
@@ -356,6 +363,7 @@ class AgentFacts:
     config: str = ""
     added_routes: int = 0
     """Those of the reserve that is in service, which `routes` lacks."""
+    untested_logins: Sequence[str] = ()
 
 
 def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str) -> AgentStatus:
@@ -423,6 +431,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         window_s=state.availability.window_s,
         untested=(*(one_line(warning_text(gap)) for gap in lasting_gaps), *vacancies),
         lacks_nodes=lacks_nodes,
+        untested_logins=(*about.untested_logins, *state.probes.untested(state.now, incidents)),
         **vars(about.coordination),
     )
 

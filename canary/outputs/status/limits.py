@@ -74,7 +74,14 @@ def exceeded_limit(status: AgentStatus) -> str:
         ("functions in its incidents", len(parts), ITEMS_MAX),
         ("acknowledgements", len(status.acknowledgements) + len(status.agent_acknowledgements), ITEMS_MAX),
         ("peers", len(status.peers), PEERS_MAX),
-        ("notes", len(status.maintenance) + len(status.untested) + len(status.failing_parts), ITEMS_MAX),
+        (
+            "notes",
+            len(status.maintenance)
+            + len(status.untested)
+            + len(status.untested_logins)
+            + len(status.failing_parts),
+            ITEMS_MAX,
+        ),
     )
     for what, size, limit in sizes:
         if size > limit:

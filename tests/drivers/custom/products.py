@@ -295,6 +295,9 @@ class RocketChat(Product):
         match request.method, route:
             case "POST", "chat.sendMessage" if body["message"]["rid"] == ROOM:
                 return 200, {"message": self.write(user, body["message"]["msg"])}
+            case "POST", "logout":
+                del self.tokens[request.headers["x-auth-token"]]
+                return 200, {"status": "success"}
             case "GET", "rooms.get":
                 return 200, {"update": [{"_id": ROOM, "name": ROOM_NAME}]}
             case "GET", "groups.members" if query["roomId"] == ROOM:

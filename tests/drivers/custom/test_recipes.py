@@ -83,7 +83,9 @@ async def test_the_events_that_the_chats_own_client_survives_cause_no_page(autoj
     assert verdicts.count(Verdict.VOID) < 0.05 * len(verdicts)
     assert max(counts) <= 9
     connect_tests = (21 + 4 * 61) / connect_every_s(config, config.shards[0])
-    assert chat.logins <= (50 + connect_tests if name == "tinode" else 12)  # each connection to it is a login
+    probed = sum(isinstance(event, Probed) for event in flat(events))
+    # Each connection to Tinode is a login.
+    assert chat.logins - probed <= (50 + connect_tests if name == "tinode" else 12)
 
 
 @CLUSTERED
