@@ -367,6 +367,9 @@ class Capabilities:
     login_gap: str = "the driver does not test it by default"
     """Why logging in is not tested unless `functions` lists it, as a clause for people. Empty if each new
     session logs in, or if the function `login` `is_default`."""
+    may_lock_accounts: bool = True
+    """False if the secret is a token, or if the chat forgets a wrong password within an hour. Otherwise the
+    logins of an account stop after a few refusals, until the operator acts."""
     to_remove_earlier: str = ""
     """If the heartbeats of earlier runs are not deleted: how the operator changes that, as a clause."""
     shares_accounts: bool = False

@@ -9,6 +9,7 @@ import gc
 import os
 from collections.abc import Generator
 from typing import Any
+from uuid import uuid4
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -36,6 +37,12 @@ MINUTES_MARKS = ("bench", "catalogue", "e2e", "kubernetes", "sdk", "servers", "s
 
 MINUTES_HANG_S = 2400
 """Only a test that hangs takes longer, even if the machine is busy."""
+
+
+@pytest.fixture(autouse=True)
+def state_folder(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Keep the refused logins that checks count apart from those of other tests, and of the user."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path_factory.getbasetemp() / f"state-{uuid4().hex}"))
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -23,6 +23,7 @@ from canary.cli.chat import chat_from_options, configuration_text, function_line
 from canary.cli.console import exit_on_error, output_console, print_json, run_main, say
 from canary.cli.default_files import DEFAULT_JOURNAL
 from canary.cli.result_files import write_report
+from canary.drivers.logins.memory import logging_refusals
 from canary.events import Event
 from canary.journal.database import JournalError, JournalUnwritable
 from canary.journal.resuming.fleet import allow_logins
@@ -86,6 +87,7 @@ def check(
         plan, again, heartbeats or beats_for(plan, limits), limits, tries_further=not (quiet or watch)
     )
     click.get_current_context().with_resource(detailed_errors())
+    click.get_current_context().with_resource(logging_refusals())
     if frames:
         click.get_current_context().with_resource(_printing_frames(plan))
     if trial:

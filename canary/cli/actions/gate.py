@@ -23,6 +23,7 @@ from canary.cli.configuration import load_plan
 from canary.cli.console import exit_with, output_console, print_json, run_main, say, trace_command
 from canary.cli.result_files import write_report
 from canary.config import Config, ConfigError, Problem
+from canary.drivers.logins.memory import logging_refusals
 from canary.events import Acked, Attached, Closed, Event, HeartbeatId
 from canary.journal import JournalError, follow
 from canary.judge.failures import failures
@@ -92,7 +93,7 @@ def gate(
     )
     with _journal_or_none(journal) as file:
         quiet = as_json or not sys.stderr.isatty()
-        with background_output(has_log=False):
+        with background_output(has_log=False), logging_refusals():
             decision, took_s = run_main(partial(_judge, plan, judge, timeout_s, quiet, file))
         if decision.reason in (Reason.NOT_PERMITTED, Reason.FUNCTION_OFF):
             exit_with(same_line(decision.text))

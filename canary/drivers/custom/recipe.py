@@ -35,6 +35,8 @@ class _About(msgspec.Struct, forbid_unknown_fields=True):
     """The period of a configuration that gives none."""
     secret: str = ""
     """What the shard's secret is. Empty if it needs none."""
+    may_lock_accounts: bool = True
+    """As in `Capabilities`."""
     asks: dict[str, str] = {}
     """What each key means that a shard must give. Any besides `user` and `room` becomes a placeholder."""
     with_user: dict[str, Any] = {}
@@ -69,6 +71,7 @@ class Recipe:
             title=about.title,
             secret=about.secret,
             needs_secret=bool(about.secret),
+            may_lock_accounts=about.may_lock_accounts,
             options=tuple(self._options()),
             initial_functions=about.functions,
             limits=read_limits(Reader({}, {}, str, {}).table(self._keys["limits"], "limits")),
@@ -111,7 +114,7 @@ class Recipe:
         functions = {name: replace(one, is_described=False) for name, one in driver.functions.items()}
         if has_token:
             gap = "the secret is a token; give `user`, and its password as the secret"
-            driver = replace(driver, login_gap=gap)
+            driver = replace(driver, login_gap=gap, may_lock_accounts=False)
             functions = {name: replace(one, is_default=False) for name, one in functions.items()}
         return replace(driver, title=known.title, functions=functions)
 

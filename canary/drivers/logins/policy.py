@@ -6,7 +6,8 @@ is at fault. So refusals in a row are counted for each of the three, and the pau
 its node, and from there to all nodes.
 
 An agent keeps the pauses in its journal. A password that has never worked is probably mistyped, and gets
-only three attempts in all its runs.
+only three attempts in all its runs. Pauses do not help if a chat counts failed logins for ever, so the logins
+of an account also stop after four refusals in a row.
 
 A token locks no account, and a faulty node may refuse a valid one. Its pauses are short, and concern one user
 at one node.
@@ -24,7 +25,7 @@ from canary.config import Shard
 from canary.drivers import AttachError, LoginHeld, Unauthorized
 from canary.drivers.codes import LOGIN, TIMEOUT
 from canary.drivers.logins.limits import Limit, limit_behind, short_pause_s
-from canary.drivers.logins.memory import STORED, digest
+from canary.drivers.logins.memory import STORED, RefusalLog, digest, refusal_log
 from canary.drivers.net.pinning import PIN
 from canary.drivers.net.stopwatch import own_wait
 from canary.events.passwords import LoginScope, Passwords, StoredPause
@@ -38,11 +39,15 @@ NODE_REFUSALS, SHARD_REFUSALS = 2, 5
 """The refusals in a row after which no account tries the password at that node, and at any node."""
 ATTEMPTS_MAX = 3
 """For a password that has never worked."""
+REFUSALS_MAX = 4
+"""For one account. Mattermost locks it after 10, which two agents and one check do not reach."""
 EVIDENCE_S = 60.0
 """For this time after a refusal, a login that is held back fails with the chat's answer.
 
 Later the chat may have recovered.
 """
+
+CHECK_ADVICE = "run `canary check` with the agent's journal in CANARY_JOURNAL"
 
 TOKEN_PAUSE_MAX_S = 16.0
 """The longest pause after a refused token. The end of an incident is noticed this much later."""
@@ -92,6 +97,13 @@ def _node_at(url: str) -> str:
 
 def _is_unauthorized(error: AttachError) -> bool:
     return isinstance(error, Unauthorized)
+
+
+def _stopped_text(attempts: int, advice: str) -> str:
+    return (
+        f"canary has stopped after {attempts} attempts, so that no account is locked. Correct the secret, or "
+        f"repair the account and {advice}"
+    )
 
 
 class LoginPolicy:
@@ -167,13 +179,26 @@ class LoginPolicy:
         answers = self._record.refusals.get(self._fingerprint(), [])
         if len(answers) < ATTEMPTS_MAX:
             return
-        remedy = (
-            f"canary has stopped after {ATTEMPTS_MAX} attempts, so that no account is locked. Correct the "
-            "secret, or repair the account and run `canary check` with the agent's journal in CANARY_JOURNAL"
-        )
+        remedy = _stopped_text(ATTEMPTS_MAX, CHECK_ADVICE)
         if self._record.accepted:  # an old answer is no evidence against a chat that has worked
             raise LoginHeld(f"{remedy}: {answers[-1]}", PASSWORD_PAUSES_S[0], code=LOGIN)
         raise Unauthorized(answers[-1], remedy, code=LOGIN)
+
+    # --- chats that never forget a refusal ------------------------------------------------------------------
+
+    def _log_of(self, account: str) -> RefusalLog | None:
+        if not self._shard.driver.may_lock_accounts:
+            return None
+        return refusal_log(account, self._fingerprint(), *sorted(self._shard.urls))
+
+    def _require_few_refusals(self, account: str) -> None:
+        log = self._log_of(account)
+        if log is not None and len(answers := log.answers()) >= REFUSALS_MAX:
+            raise Unauthorized(answers[-1], _stopped_text(REFUSALS_MAX, f"delete {log.path}"), code=LOGIN)
+        pause = self._memory.passwords.get(LoginScope(self._fingerprint(), account))
+        if pause is not None and pause.refusals >= REFUSALS_MAX and self._shard.driver.may_lock_accounts:
+            remedy = _stopped_text(REFUSALS_MAX, f"{CHECK_ADVICE}, then restart the agent")
+            raise LoginHeld(f"{remedy}: {pause.error}", PASSWORD_PAUSES_S[0], code=LOGIN)
 
     # --- limits ---------------------------------------------------------------------------------------------
 
@@ -271,6 +296,8 @@ class LoginPolicy:
         self._accepted_at[url], self._memory.has_accepted = trio.current_time(), True
         self._record.accepted.add(digest(self._shard.secret.reveal()))
         self._record.refusals.pop(self._fingerprint(), None)
+        if log := self._log_of(account):
+            log.clear()
         if self._memory.passwords:
             for is_repetition in (False, True):
                 for scope in self._scopes(account, url, is_repetition):
@@ -281,6 +308,8 @@ class LoginPolicy:
         """Count a refusal of the password, and start the pauses that follow from it."""
         pauses = self._memory.passwords
         self._accepted_at.pop(url, None)
+        if log := self._log_of(account):
+            log.add(str(error))
         for scope, tolerated in self._scopes(account, url, self.was_refused(account)).items():
             refusals = pauses[scope].refusals + 1 if scope in pauses else 1
             step = min(refusals - tolerated, len(PASSWORD_PAUSES_S) - 1)
@@ -303,14 +332,13 @@ class LoginPolicy:
 
     def _require_no_pause(self, account: str, url: str) -> None:
         pauses = self._memory.passwords
-        if not pauses:
-            return
         scopes = self._scopes(account, url, self.was_refused(account))
         running = [pauses[scope] for scope in scopes if scope in pauses and pauses[scope].left_s > 0]
+        if running and (evidence := self._recent_evidence(account, url)) is not None:
+            raise evidence.as_unsent()
+        self._require_few_refusals(account)
         if not running:
             return
-        if (evidence := self._recent_evidence(account, url)) is not None:
-            raise evidence.as_unsent()
         longest = max(running, key=lambda pause: pause.left_s)
         reason = (
             f"canary pauses this login for {longest.lasts_s:.0f} s or until the secret changes, "

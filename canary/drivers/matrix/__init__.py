@@ -105,6 +105,7 @@ CAPABILITIES: Capabilities = Capabilities(
     browser_keys=("origin",),
     functions=SUPPORT,
     login_gap="the test clients have access tokens, and no passwords",
+    may_lock_accounts=False,  # Synapse only limits the rate of failed logins
     actions=ACTIONS,
     notices=NOTICES,
     secrets=SECRETS,

@@ -75,6 +75,7 @@ CAPABILITIES: Capabilities = Capabilities(
     notices=frozenset(MATCHERS),
     gaps=GAPS,
     login_gap="",  # each new connection logs in
+    may_lock_accounts=False,  # ejabberd bans the address, for an hour
     deletes_probes=False,  # a retraction would only be one more message in the archive
     clean_up=(
         "on ejabberd, run the clean-up of docs/howto/xmpp.md daily; "

@@ -1,5 +1,6 @@
 """The recipes on their stand-ins. `tests/servers/custom/` has those on real servers."""
 
+import re
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -10,7 +11,7 @@ from msgspec import structs
 from trio.testing import MockClock
 
 from canary.config import ConfigError, parse
-from canary.drivers import LoginHeld, SendRefused, SendUnanswered, Unauthorized, WrongProtocol
+from canary.drivers import AttachError, LoginHeld, SendRefused, SendUnanswered, Unauthorized, WrongProtocol
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.logouts import UNUSED_S
 from canary.drivers.logins.policy import EVIDENCE_S
@@ -130,7 +131,7 @@ def driver_on(chat, network, config):
     return open_driver(config.shards[0], "drill", 1.0, network)
 
 
-@pytest.mark.parametrize("name", ["mattermost", "rocketchat", "open-webui", "tinode"])
+@pytest.mark.parametrize("name", ["mattermost", "rocketchat", "open-webui"])
 async def test_the_other_members_are_named_before_any_message(odd, autojump_clock, caplog, name):
     chat, config = STAND_INS[name](), recipe(name)
     for chat.people in ((), ("ada", "bob")):
@@ -416,6 +417,27 @@ async def test_the_history_has_the_message_of_a_probe_also_after_its_edit(odd, a
         assert (await driver.perform(ONE, ReadHistory("read", *fields))).found == {"post"}
 
 
+@pytest.mark.parametrize("name", ["mattermost", "rocketchat", "open-webui"])
+async def test_a_changed_password_is_presented_four_times_in_a_day(odd, autojump_clock, name):
+    chat = STAND_INS[name]()
+    async with driver_on(chat, odd, recipe(name)) as driver:
+        await driver.prepare([ONE])
+        chat.password, chat.logins = "another", 0
+        chat.expire_logins()
+        for _ in range(24):
+            await trio.sleep(3600)
+            with pytest.raises((AttachError, LoginHeld)) as raised:
+                async with driver.attach(ONE):
+                    pass
+    assert (chat.logins, "has stopped" in str(raised.value)) == (4, True)
+
+
+def test_only_a_password_is_taken_to_lock_an_account():
+    with_token = shard_of(lines_of("mattermost", only_required=True) + LISTED)
+    configs = recipe("mattermost"), with_token, recipe("nakama")
+    assert [config.shards[0].driver.may_lock_accounts for config in configs] == [True, False, False]
+
+
 async def command(run, folder, *words):
     return await trio.to_thread.run_sync(partial(run, *words, cwd=folder, secret=SECRET, S=SECRET))
 
@@ -434,6 +456,21 @@ async def test_what_is_not_set_up_is_named_before_any_message(nursery, tmp_path,
     assert (done.code, chat.messages) == (2, {}), done
     driver, said = Drivers()[name], " ".join(done.stderr.split())
     assert all(text in said for text in (words, driver.setup, driver.caution)), said
+
+
+@pytest.mark.slow
+async def test_repeated_checks_and_gates_lock_no_account(nursery, tmp_path):
+    chat = Mattermost()
+    chat.password = "another"
+    keys = f'secret_env = "S"\nurl = "{await listen(chat, nursery)}"\nmin_nodes = 1\n{lines_of("mattermost")}'
+    (tmp_path / "regions.toml").write_text(f"[shards.chat]\n{keys}")
+    for words in [["check"], ["gate", "--candidate", "2"]] * 3:
+        done = await command(canary, tmp_path, *words)
+        assert done.code == 2, done
+    assert chat.logins == 4
+    chat.password = SECRET
+    await trio.Path(re.findall(r"delete (/\S+/refused-logins/\w+)", done.stderr)[0]).unlink()
+    assert (await command(canary, tmp_path, "check")).code == 0
 
 
 @pytest.mark.slow

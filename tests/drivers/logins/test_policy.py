@@ -14,10 +14,13 @@ from trio.testing import MockClock
 from canary.config import Secret
 from canary.drivers import AttachError, DriverError, LoginHeld, Unauthorized, Unreachable
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, limit_in
-from canary.drivers.logins.memory import storing_logins
+from canary.drivers.logins.memory import logging_refusals, storing_logins
 from canary.drivers.net.pinning import PIN, Pin
 from canary.events.passwords import Passwords
-from tests.drivers.conftest import SHARD
+from tests.drivers import conftest
+
+LOCKING = conftest.SHARD
+SHARD = replace(LOCKING, driver=replace(LOCKING.driver, may_lock_accounts=False))
 
 
 async def log_in(policy, account, url="n1", error=None, takes_s=0.1):
@@ -62,6 +65,32 @@ def test_the_pauses_of_a_password_that_has_worked_survive_restarts():
     start(records, 0)
     assert [wall for wall in range(50, 1500, 50) if start(records, wall, wrong())[0]] == [50, 100, 300, 1050]
     assert start(records, 4000) == start(records, 4001) == (True, None)
+
+
+@pytest.mark.parametrize(("shard", "attempts"), [(LOCKING, 4), (SHARD, 20)])
+def test_a_password_that_has_worked_stops_unless_the_chat_forgets_refusals(shard, attempts):
+    records = {}
+    start(records, 0)
+    assert sum(start(records, day * 86400, wrong(), shard)[0] for day in range(1, 21)) == attempts
+    assert start(records, 2e6, shard=shard, account="bob") == (True, None)
+    assert start(records, 3e6, shard=replace(shard, secret=Secret("new"))) == (True, None)
+
+
+def test_commands_without_a_common_journal_count_the_refusals_in_a_row_together():
+    with logging_refusals():
+        for error in (wrong(), wrong(), wrong(), None):
+            assert start({}, 0, error, LOCKING)[0]
+        assert [start({}, 0, wrong(), LOCKING) for _ in range(6)] == [(n < 4, Unauthorized) for n in range(6)]
+        assert start({}, 0, shard=replace(LOCKING, secret=Secret("new"))) == (True, None)
+        assert start({}, 0, shard=LOCKING, account="bob") == start({}, 0) == (True, None)
+
+
+def test_a_state_folder_that_cannot_be_written_stops_no_login(monkeypatch, tmp_path):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "file"))
+    with logging_refusals():
+        assert start({}, 0, wrong(), LOCKING) == (True, Unauthorized)
+        assert start({}, 0, shard=LOCKING) == (True, None)
 
 
 async def test_many_accounts_and_nodes_stay_below_the_limits_of_an_account_and_of_an_address(autojump_clock):
