@@ -661,9 +661,8 @@ to = ["a@example.com", "b@example.com"]
 kind = "heartbeat"
 url_env = "CHAT"
 """).destinations
-    assert pager == Destination(
-        "pager", "pagerduty", (Secret("https://events.pagerduty.com/v2/enqueue"),), Secret("0" * 32)
-    )
+    assert pager.urls == (Secret("https://events.pagerduty.com/v2/enqueue"),)
+    assert (pager.secret, pager.severity, pager.gets_tickets) == (Secret("0" * 32), "critical", False)
     assert (mail.server, mail.tls) == ("smtp.example.com:465", "tls")
     assert mail.to == ("a@example.com", "b@example.com")
     assert (ping.interval_s, ping.fail) == (60.0, "")
