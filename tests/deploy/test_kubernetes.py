@@ -1,6 +1,7 @@
 """Check the manifests against Kubernetes' schemas and against each other."""
 
 import os
+import re
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -37,6 +38,14 @@ def read(path: Path) -> Any:
 
 def validate(path: Path) -> None:
     kubernetes_validate.validate(read(path), kubernetes_validate.latest_version(), strict=True)
+
+
+def test_the_rules_for_the_operator_have_the_severities_that_kube_prometheus_routes():
+    groups = read(KUBERNETES / "monitored/prometheusrule.yaml")["spec"]["groups"]
+    alerts = [rule for group in groups for rule in group["rules"] if "alert" in rule]
+    assert {rule["labels"]["severity"] for rule in alerts} == {"critical", "warning"}
+    for rule in alerts:
+        assert set(re.findall(r'ALERTS{[^}]*severity="(\w+)"', rule["expr"])) <= {rule["labels"]["severity"]}
 
 
 def pod(path: Path) -> Any:

@@ -1,5 +1,6 @@
 """The page of the metrics, and the alerting rules as a manifest for Kubernetes."""
 
+import re
 from textwrap import indent
 
 from canary.outputs.metrics.definitions import INSTRUMENTS
@@ -40,6 +41,9 @@ def metrics() -> str:
 
 RULES = ROOT / "monitoring" / "rules" / "canary.yml"
 
+OPERATOR_SEVERITIES = {"page": "critical", "ticket": "warning"}
+"""kube-prometheus wakes people only for `critical`."""
+
 MANIFEST = """\
 # {made} from monitoring/rules/canary.yml: change that file. It explains the rules and how to set the address of the runbooks.
 apiVersion: monitoring.coreos.com/v1
@@ -53,4 +57,8 @@ spec:
 def prometheus_rule() -> str:
     """Return the rules for Prometheus as a `PrometheusRule`, which the Prometheus operator loads."""
     _, groups, rules = RULES.read_text().partition("\ngroups:\n")
+    for own, usual in OPERATOR_SEVERITIES.items():
+        # The metrics keep their own label `severity`. Only `ALERTS` has that of the rules.
+        rules = rules.replace(f"severity: {own}\n", f"severity: {usual}\n")
+        rules = re.sub(rf'(ALERTS\{{[^}}]*severity="){own}"', rf'\g<1>{usual}"', rules)
     return MANIFEST.format(made=MADE) + indent(groups.lstrip() + rules, "  ")

@@ -160,7 +160,7 @@ spec:
             and on (fleet, shard, kind) ALERTS{alertname="CanaryPage", alertstate="firing"}
           keep_firing_for: 2m
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: >-
               {{ $labels.shard }}:
@@ -180,7 +180,7 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_maintenance[75s])) > 0
           keep_firing_for: 2m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: >-
               {{ $labels.shard }}:
@@ -206,7 +206,7 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_incidents_open[10m])) > 0
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_maintenance[10m])) > 0
           labels:
-            severity: page
+            severity: critical
             window: 1h
           annotations:
             summary: "{{ $labels.shard }}: {{ $value | humanizePercentage }} of deliveries failed in the last hour"
@@ -223,7 +223,7 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_incidents_open[35m])) > 0
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_maintenance[35m])) > 0
           labels:
-            severity: page
+            severity: critical
             window: 6h
           annotations:
             summary: "{{ $labels.shard }}: {{ $value | humanizePercentage }} of deliveries failed in the last six hours"
@@ -238,7 +238,7 @@ spec:
             and fleet_shard:canary_loss:ratio_rate2h > 3 * 0.001
             and fleet_shard:canary_deliveries_failed:rate1d * 86400 >= 10
           labels:
-            severity: ticket
+            severity: warning
             window: 1d
           annotations:
             summary: "{{ $labels.shard }}: {{ $value | humanizePercentage }} of deliveries failed in the last day"
@@ -253,7 +253,7 @@ spec:
             and fleet_shard:canary_loss:ratio_rate6h > 1 * 0.001
             and fleet_shard:canary_deliveries_failed:rate3d * 259200 >= 10
           labels:
-            severity: ticket
+            severity: warning
             window: 3d
           annotations:
             summary: "{{ $labels.shard }}: {{ $value | humanizePercentage }} of deliveries failed in the last three days"
@@ -266,7 +266,7 @@ spec:
           expr: sum by (fleet, shard, region) (canary_sessions{state="detached"}) > 0
           for: 5m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $value }} test clients in {{ $labels.region }} have no session on {{ $labels.shard }}"
             description: >-
@@ -288,10 +288,10 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_maintenance[75s])) > 0
             or
             max by (fleet, shard, function) (canary_function_incidents_open{severity="page"}) > 0
-            and on (fleet, shard, function) ALERTS{alertname="CanaryFunction", severity="page", alertstate="firing"}
+            and on (fleet, shard, function) ALERTS{alertname="CanaryFunction", severity="critical", alertstate="firing"}
           keep_firing_for: 2m
           labels:
-            severity: page
+            severity: critical
           annotations: &function
             summary: >-
               {{ $labels.shard }}:
@@ -313,10 +313,10 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (max_over_time(canary_maintenance[75s])) > 0
             or
             max by (fleet, shard, function) (canary_function_incidents_open{severity="ticket"}) > 0
-            and on (fleet, shard, function) ALERTS{alertname="CanaryFunction", severity="ticket", alertstate="firing"}
+            and on (fleet, shard, function) ALERTS{alertname="CanaryFunction", severity="warning", alertstate="firing"}
           keep_firing_for: 2m
           labels:
-            severity: ticket
+            severity: warning
           annotations: *function
 
         # State 1 is "not measured". No function is probed while text messages fail, and their incident is the only alert.
@@ -327,7 +327,7 @@ spec:
             unless on (fleet, shard) max by (fleet, shard) (canary_maintenance) > 0
           for: 30m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $labels.shard }}: {{ $labels.function }} is not measured"
             description: >-
@@ -346,7 +346,7 @@ spec:
           expr: up{job="canary"} == 0
           for: 2m
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: "The canary agent {{ $labels.instance }} does not answer"
             description: >-
@@ -358,7 +358,7 @@ spec:
           expr: absent(up{job="canary"}) and on () absent(canary_build_info)
           for: 5m
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: "Prometheus has no canary agent to scrape, and none pushes its metrics"
             description: >-
@@ -373,7 +373,7 @@ spec:
             unless count by (fleet, shard, region) (canary_sessions{state="attached"})
           for: 5m
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: "No agent watches {{ $labels.shard }} from {{ $labels.region }} any more"
             description: >-
@@ -388,7 +388,7 @@ spec:
             unless on (fleet, instance) sum by (fleet, instance) (canary_incidents_open) > 0
           for: 30s
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: "The canary agent {{ $labels.instance }} is up and has sent no heartbeat for two minutes"
             description: >-
@@ -399,7 +399,7 @@ spec:
           expr: max by (fleet, instance) (canary_blind) == 1
           keep_firing_for: 1m
           labels:
-            severity: page
+            severity: critical
           annotations:
             summary: "The canary agent {{ $labels.instance }} is blind"
             description: >-
@@ -411,7 +411,7 @@ spec:
           expr: max by (fleet, instance) (canary_clock_wrong) == 1
           keep_firing_for: 1m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "The clock of the canary agent {{ $labels.instance }} is wrong by seconds"
             description: >-
@@ -425,7 +425,7 @@ spec:
             increase(canary_bugs_total[15m]) > 0
             or (canary_bugs_total unless canary_bugs_total offset 15m) > 0
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "A bug in canary has interrupted a part of {{ $labels.instance }}: {{ $labels.part }}"
             description: >-
@@ -440,7 +440,7 @@ spec:
             / (sum by (fleet, instance, shard) (rate(canary_deliveries_total[10m])) > 0) > 0.2
           for: 10m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $value | humanizePercentage }} of the deliveries of {{ $labels.instance }} on {{ $labels.shard }} are void"
             description: >-
@@ -457,7 +457,7 @@ spec:
             )
           for: 3m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $value }} routes on {{ $labels.shard }} are not exercised"
             description: >-
@@ -470,7 +470,7 @@ spec:
           expr: fleet_instance:canary_loop_lag_seconds:p99_5m > 0.5
           for: 10m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "The event loop of {{ $labels.instance }} wakes {{ $value | humanizeDuration }} late"
             description: >-
@@ -482,7 +482,7 @@ spec:
           expr: fleet_instance_shard:canary_send_lag_seconds:p99_5m > 0.5
           for: 10m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "Heartbeats of {{ $labels.instance }} to {{ $labels.shard }} go out {{ $value | humanizeDuration }} late"
             description: >-
@@ -496,7 +496,7 @@ spec:
             and deriv(canary_journal_waiting[15m]) > 0
           for: 15m
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $value }} rows of the journal of {{ $labels.instance }} wait for {{ $labels.follower }}"
             description: >-
@@ -512,7 +512,7 @@ spec:
             or (canary_journal_dropped_total{what=~"unread_.*|refused_.*|unwritten"}
                 unless canary_journal_dropped_total offset 15m) > 0
           labels:
-            severity: ticket
+            severity: warning
           annotations:
             summary: "{{ $value | humanize }} rows of the journal of {{ $labels.instance }} were dropped: {{ $labels.what }}"
             description: >-
