@@ -23,10 +23,10 @@ CHAT = replace(SHARD, driver=CAPABILITIES, options=OPTIONS)
 
 
 METHODS = {
-    "GET": r"/account/whoami|/sync|/joined_rooms|/directory/room/.+|"
-    r"/rooms/[^/]+/(messages|event/.+|state/m.room.canonical_alias)",
-    "POST": r"/login|/refresh|/account/password|/createRoom|/join/.+",
-    "PUT": r"/rooms/[^/]+/send/.+",
+    "GET": r"/account/whoami|/sync|/joined_rooms|/directory/room/.+"
+    r"|/rooms/[^/]+/(messages|event/.+|state(/m.room.(canonical_alias|join_rules))?|joined_members)",
+    "POST": r"/login|/refresh|/account/password|/createRoom|/join/.+|/rooms/[^/]+/invite",
+    "PUT": r"/rooms/[^/]+/(send|state)/.+",
 }
 """HTTP method -> the paths of the client-server API that it is for."""
 
@@ -42,6 +42,46 @@ def at_path(part: str, answer: httpx.Response | None) -> Callable[[httpx.Request
     return lambda request: answer if part in request.url.path else None
 
 
+class Room(set[str]):
+    """The users in a room, with the request that has created it. Its join rule follows from that."""
+
+    def __init__(self, creator: str, creator_id: str, **request) -> None:
+        super().__init__({creator})
+        self.creator_id, self.invited = creator_id, set(request.get("invite", ()))
+        is_public = request.get("preset") == "public_chat"
+        self.state = {
+            "m.room.create": {"room_version": "12", **request.get("creation_content", {})},
+            "m.room.name": {"name": request.get("name")},
+            "m.room.power_levels": {"invite": 50 if is_public else 0},
+            "m.room.join_rules": {"join_rule": "public" if is_public else "invite"},
+        } | {event["type"]: event["content"] for event in request.get("initial_state", ())}
+
+    def admits(self, user: str, user_id: str, rooms: dict[str, "Room"]) -> bool:
+        rule = self.state["m.room.join_rules"]
+        has_key = any(user in rooms[one["room_id"]] for one in rule.get("allow", ()))
+        return rule["join_rule"] == "public" or user in self or user_id in self.invited or has_key
+
+    def answer(self, call: str, body: dict, user_id: str, server: str) -> httpx.Response:
+        """Answer a member's call about the room's members or state."""
+        kind = call.removeprefix("state/")
+        if call == "invite" and (
+            user_id == self.creator_id or not self.state["m.room.power_levels"]["invite"]
+        ):
+            self.invited.add(body["user_id"])
+        elif call == "joined_members":
+            return httpx.Response(200, json={"joined": {f"@{name}:{server}": {} for name in self}})
+        elif call == "state":
+            events = [{"type": k, "sender": self.creator_id, "content": c} for k, c in self.state.items()]
+            return httpx.Response(200, json=events)
+        elif not body:
+            return httpx.Response(200, json=self.state[kind])
+        elif user_id == self.creator_id:
+            self.state[kind] = body
+        else:
+            return refused(403, "M_FORBIDDEN")
+        return httpx.Response(200, json={})
+
+
 @dataclass
 class Homeserver:
     """A homeserver with the calls that the driver uses.
@@ -54,7 +94,7 @@ class Homeserver:
     passwords: dict[str, str] = field(default_factory=dict)
     tokens: dict[str, str] = field(default_factory=dict)
     """User -> its valid token."""
-    rooms: dict[str, set[str]] = field(default_factory=dict)
+    rooms: dict[str, Room] = field(default_factory=dict)
     """Alias of a room, which is also its id -> the users in it."""
     events: list[dict] = field(default_factory=list)
     deaf: dict[str, int] = field(default_factory=dict)
@@ -107,11 +147,13 @@ class Homeserver:
         if path == "/account/whoami":
             return httpx.Response(200, json={"user_id": f"@{user}:{self.name}"})
         if path == "/createRoom":
-            self.rooms[f"#{body['room_alias_name']}:{self.name}"] = {user}
+            self.rooms[f"#{body['room_alias_name']}:{self.name}"] = Room(user, f"@{user}:{self.name}", **body)
             return httpx.Response(200, json={"room_id": f"#{body['room_alias_name']}:{self.name}"})
         if path.startswith("/join/"):
             if (alias := path.removeprefix("/join/")) not in self.rooms:
                 return refused(404, "M_NOT_FOUND")
+            if not self.rooms[alias].admits(user, f"@{user}:{self.name}", self.rooms):
+                return refused(403, "M_FORBIDDEN")
             self.rooms[alias].add(user)
             return httpx.Response(200, json={"room_id": alias})
         if path == "/joined_rooms":
@@ -126,6 +168,10 @@ class Homeserver:
             )
         if path.endswith("/state/m.room.canonical_alias"):
             return httpx.Response(200, json={"alias": path.split("/")[2]})
+        if call := re.fullmatch(r"/rooms/([^/]+)/(invite|joined_members|state.*)", path):
+            if user not in self.rooms[call[1]]:
+                return refused(403, "M_FORBIDDEN")
+            return self.rooms[call[1]].answer(call[2], body, f"@{user}:{self.name}", self.name)
         if path == "/sync":
             return httpx.Response(200, json=await self.sync(request, user))
         room = re.fullmatch(r"/rooms/([^/]+)/(send|messages|event)/?(.*)", path)

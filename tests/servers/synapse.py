@@ -17,6 +17,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import httpx
 import trustme
@@ -410,6 +411,12 @@ class Person:
 
     def call(self, method: str, path: str, **body: Any) -> Any:
         return self.request(method, path, **body).raise_for_status().json()
+
+    def enter(self, alias: str) -> str:
+        """Join a private room with the rights of an administrator, and return its id."""
+        room = self.call("GET", f"directory/room/{quote(alias)}")["room_id"]
+        self.request("POST", f"/_synapse/admin/v1/rooms/{room}/make_room_admin")
+        return str(self.call("POST", f"join/{room}")["room_id"])
 
     def write(self, room: str, text: str, **fields: Any) -> None:
         self.call("POST", f"rooms/{room}/send/m.room.message", msgtype="m.text", body=text, **fields)

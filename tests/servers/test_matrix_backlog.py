@@ -95,7 +95,7 @@ async def test_a_backlog_goes_while_no_send_of_a_person_takes_two_seconds(tmp_pa
             await trio.to_thread.run_sync(write, room)
 
     with installed_running(tmp_path, HOST, **LIMITS):
-        ours = alice.call("POST", "join/%23canary-heartbeats:acme.example")["room_id"]
+        ours = alice.enter("#canary-heartbeats:acme.example")
         async with open_driver(shard, FLEET, 1.0) as driver, trio.open_nursery() as nursery:
             await driver.prepare([new])
             nursery.start_soon(keep_writing, [ours, hers])

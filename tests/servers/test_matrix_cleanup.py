@@ -90,7 +90,7 @@ async def test_no_step_of_a_purge_passes_the_message_of_a_person(shard, user, al
         path = f"/_synapse/admin/v1/users/@{user.name}:acme.example"
         alice.call("POST", f"{path}/override_ratelimit")
         as_canary = Person(alice.url, alice.call("POST", f"{path}/login")["access_token"])
-        room = alice.call("POST", "join/%23canary-long:acme.example")["room_id"]
+        room = alice.enter("#canary-long:acme.example")
         for writer in [as_canary, alice, *[as_canary] * 250]:
             writer.write(room, "hers" if writer is alice else "ours")
         await trio.sleep(2)  # the server's `Date` has whole seconds
@@ -106,10 +106,7 @@ async def test_old_messages_are_purged_up_to_the_first_one_of_a_person(shard, us
     async with open_driver(shard, FLEET, 1.0) as driver:
         for channel, writer in writers.items():
             await driver.prepare_probes([writer], {channel: [writer]})
-        rooms = [
-            alice.call("POST", f"join/%23{name.replace(':', '-')}:acme.example")["room_id"]
-            for name in writers
-        ]
+        rooms = [alice.enter(f"#{name.replace(':', '-')}:acme.example") for name in writers]
         for text in "abc":
             for channel, writer in writers.items():
                 await driver.perform(writer, probes.Post(f"{channel}-{text}", channel, "", text))

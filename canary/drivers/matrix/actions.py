@@ -42,6 +42,8 @@ class ActionContext:
     """Returns the id of another user that the action names."""
     push_secret: str
     wall: float
+    creation: Mapping[str, Any]
+    """The `creation_content` of each new room."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +152,7 @@ def _create(action: probes.CreateChannel, context: ActionContext) -> MatrixReque
         "preset": "private_chat",
         "invite": [context.user_id(member) for member in action.members],
         "initial_state": [RETENTION],
-        "creation_content": {FIELD: int(context.wall)},  # a sweep finds the room by this mark
+        "creation_content": {**context.creation, FIELD: int(context.wall)},  # a sweep finds it by `FIELD`
     }
     return MatrixRequest("POST", f"{CLIENT}/createRoom", room)
 

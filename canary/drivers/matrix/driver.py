@@ -35,6 +35,7 @@ from canary.drivers.channels import ask_each, channel_of
 from canary.drivers.codes import code_of
 from canary.drivers.logins import LoginPolicy, TooManyLogins
 from canary.drivers.matrix.address import find_homeserver
+from canary.drivers.matrix.admission import RoomPlan
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.federation.keys import PAIRS
 from canary.drivers.matrix.federation.pairs import COPY_OF, node_of_sender, room_between, rooms_of_node
@@ -43,7 +44,7 @@ from canary.drivers.matrix.limits import EVENTS, Allowance
 from canary.drivers.matrix.login import DEVICE, Devices
 from canary.drivers.matrix.probes import MatrixProbes
 from canary.drivers.matrix.purge import purge_rooms
-from canary.drivers.matrix.rooms import RoomPlan, at_once, in_turn
+from canary.drivers.matrix.rooms import at_once, in_turn
 from canary.drivers.net.tracing import default_span, stage
 from canary.drivers.polls import PolledNodes
 from canary.drivers.silence import answer_or_silence
@@ -86,7 +87,7 @@ class MatrixDriver(MatrixProbes):
     ) -> None:
         # Heartbeats at a shorter period show that the operator has raised the limits.
         allowance = Allowance(shard.options["sessions"], wall, is_raised=period_s < EVENTS.interval_s)
-        super().__init__(shard, self._logged_in, allowance, wall)
+        super().__init__(shard, self._logged_in, self._log_in_apart, allowance, wall)
         self._has_few_calls = len(shard.channels) <= FEW_ROOMS and not shard.listed_functions
         # Logins that an earlier command has used up are missing to the probes of a later one.
         self._counts_logins = bool(shard.functions or (shard.options["sessions"] and not allowance.is_raised))
@@ -99,7 +100,7 @@ class MatrixDriver(MatrixProbes):
         self._period_s = period_s
         self._calls = calls
         self._accepted_max = accepted_max
-        self._accounts: dict[CanaryName, Account] = {}
+        self._heartbeat_members: set[CanaryName] = set()
         self._elsewhere: dict[tuple[CanaryName, str], Account] = {}
         """With `users`: the accounts as they were last used at another configured address than their
         first.
@@ -116,14 +117,15 @@ class MatrixDriver(MatrixProbes):
         no server answers, OwnFault if this machine could not connect, and Unauthorized or WrongProtocol if a
         server rejects a canary or is no homeserver.
         """
+        self._heartbeat_members |= {canary.name for canary in canaries if canary.member}
+        logged_in = await in_turn(canaries, self._logged_in)  # so that a new room can invite them all
         if self._has_pairs:
             # In the order of the nodes, because the first node of a pair creates its rooms.
-            logged_in = await in_turn(canaries, self._logged_in)
             await in_turn(sorted(logged_in, key=lambda canary: canary.node), self._log_in_and_join)
         elif self._has_few_calls:
-            await in_turn(canaries, self._log_in_and_join)
+            await in_turn(logged_in, self._log_in_and_join)
         else:
-            await at_once(await in_turn(canaries, self._logged_in), self._log_in_and_join)
+            await at_once(logged_in, self._log_in_and_join)
 
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
         """Implement `canary.drivers.FurtherUsers`."""
@@ -300,34 +302,40 @@ class MatrixDriver(MatrixProbes):
         if not channels:
             return
         home = self._server_of_rooms(account)
+        key = self._shard.channels[0]
+        plans = [RoomPlan(channel, account, home, self._heartbeat_members, key) for channel in channels]
         with self._policy.limited(f"join of {account.canary.name}", account.canary.url):
             async with _joining_on(home, account, channels):
                 if self._has_few_calls:
-                    for channel in channels:
-                        await account.join(channel, home)
-                else:
-                    await self._rooms.enter(
-                        account, [RoomPlan(channel, account, home) for channel in channels]
-                    )
+                    for plan in plans:
+                        await self._admission.join(account, plan)
+                        await self._admission.make_private(account, plan)
+                    return
+                await self._rooms.enter(account, plans[:1])  # the others may need the key room
+                if plans[1:]:
+                    await self._rooms.enter(account, plans[1:])
 
     async def _join_pairs(self, account: Account) -> None:
         node = account.canary.node
-        creators = {
-            room.name: room.creator
+        key_rooms = rooms_of_node(self._shard, self._shard.channels[0], node)
+        rooms = [
+            (room, key.name)
             for channel in self._shard.channels
-            for room in rooms_of_node(self._shard, channel, node)
-        }
-        if creators.keys() <= account.rooms.keys():
+            for room, key in zip(rooms_of_node(self._shard, channel, node), key_rooms, strict=True)
+        ]
+        if all(room.name in account.rooms for room, _ in rooms):
             return
         with self._policy.limited(f"join of {account.canary.name}", account.canary.url):
-            await account.recall_rooms(creators)
+            await account.recall_rooms([room.name for room, _ in rooms])
             # Its own rooms come first: the other nodes need them, also if this one cannot join the rest.
-            for name in sorted(
-                creators.keys() - account.rooms.keys(), key=lambda name: creators[name] != node
-            ):
-                home = account.server if creators[name] == node else self._server_at(creators[name])
-                async with _joining_on(home, account, [name]):
-                    await account.join(name, home)
+            for room, key in sorted(rooms, key=lambda pair: pair[0].creator != node):
+                plan = RoomPlan(room.name, account, account.server, self._heartbeat_members, key)
+                if room.name not in account.rooms:
+                    home = account.server if room.creator == node else self._server_at(room.creator)
+                    async with _joining_on(home, account, [room.name]):
+                        await self._admission.join(account, plan._replace(home=home))
+                if room.creator == node:
+                    await self._admission.make_private(account, plan)
 
     def _server_at(self, node: str) -> str:
         for account in self._accounts.values():
@@ -348,16 +356,25 @@ class MatrixDriver(MatrixProbes):
     async def _open_account(self, canary: Canary) -> Account:
         if canary.name in self._accounts:
             return self._accounts[canary.name]
-        account = Account(
+        device = self._devices.of(canary.name) if self._devices else DEVICE
+        return self._accounts.setdefault(canary.name, await self._new_account(canary, device))
+
+    async def _log_in_apart(self, user: Canary) -> Account:
+        # On Dendrite, a login on the usual device would end that of the agent which runs this user.
+        account = await self._new_account(user, f"{DEVICE}-rooms")
+        await account.log_in()
+        return account
+
+    async def _new_account(self, canary: Canary, device: str) -> Account:
+        return Account(
             await self._at_homeserver(canary),
             self._calls,
             self._shard,
             issued=self._issued,
             policy=self._policy,
             allowance=self._allowance if self._counts_logins else None,
-            device=self._devices.of(canary.name) if self._devices else DEVICE,
+            device=device,
         )
-        return self._accounts.setdefault(canary.name, account)
 
     async def _at_homeserver(self, canary: Canary) -> Canary:
         if canary.url not in self._addresses:

@@ -31,6 +31,7 @@ TOKEN_REFUSED = ("M_UNKNOWN_TOKEN", "M_MISSING_TOKEN")
 LIMITED_CALLS = {
     "/login": "rc_login",
     "/join/": "rc_joins` or `rc_joins_per_room",
+    "/invite": "rc_invites",
     "/createRoom": "rc_room_creation",
     "/send/": "rc_message",
 }

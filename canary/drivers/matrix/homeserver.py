@@ -4,7 +4,7 @@ Contains no heartbeats, and no logins: `canary.drivers.matrix.login` gets the ac
 """
 
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -27,6 +27,7 @@ from canary.drivers import (
     SessionEnded,
 )
 from canary.drivers.calls import decode_found, refused_lookup, waiting_up_to
+from canary.drivers.codes import http_code
 from canary.drivers.logins.refusals import RefusingNodes
 from canary.drivers.matrix.errors import CHAT, RateLimited, decode_success, is_token_refused, problem_of
 from canary.drivers.matrix.login import ANY_CALL, CLIENT, MatrixLogin
@@ -94,6 +95,19 @@ class MatrixEvent(msgspec.Struct, frozen=True, gc=False):
     sender: Any = ""
 
 
+class RoomState(msgspec.Struct):
+    """A state event of a Matrix room."""
+
+    type: str
+    sender: str = ""
+    state_key: str = ""
+    content: dict[str, Any] = {}
+
+
+class NotInvited(AttachError):
+    """Raised when a room does not let a user join."""
+
+
 @dataclass(frozen=True, slots=True)
 class NewEvents:
     """New events in the Matrix rooms of an account, and the position from which the next request reads on."""
@@ -159,29 +173,45 @@ class Account(MatrixLogin):
 
     # --- rooms: raises AttachError or OwnFault --------------------------------------------------------------
 
-    async def join(self, channel: str, home: str, settings: Mapping[str, Any] | None = None) -> None:
-        """Join the Matrix room of a channel, or create the room if it does not exist.
+    async def join(
+        self, channel: str, home: str, new_room: Callable[[], Awaitable[Mapping[str, Any]]] | None = None
+    ) -> bool:
+        """Join the room of a channel, and store its id in `rooms`. Return True if that has created it.
 
-        Store its id in `rooms`. The room's alias is `#CHANNEL:HOME`, with `-` for each colon in the channel.
-        `home` is the name of the homeserver on which the room is created, and `settings` replace those of a
-        room for heartbeats in `/createRoom`. Raises AttachError if the homeserver refuses or does not answer,
-        and OwnFault if this machine could not connect.
+        The room's alias is `#CHANNEL:HOME`, with `-` for each colon in the channel. If it does not exist and
+        `home` is the account's own homeserver, `new_room` returns the fields of `/createRoom`. Raises
+        NotInvited, AttachError if the homeserver fails, and OwnFault if this machine could not connect.
         """
         alias = f"/join/{quote(f'#{_alias_name(channel)}:{home}')}"
-        response = await self._join(alias)
-        if self.server == home and await self._is_unknown_room(response, channel):
-            room = {
-                "room_alias_name": _alias_name(channel),
-                "name": f"Heartbeats of test clients: {channel}",
-                "visibility": "private",  # not listed in the directory; anyone who knows the alias may join
-                "preset": "public_chat",
-                "initial_state": [RETENTION],
-                **(settings or {}),
-            }
+        response, is_created = await self._change("POST", alias, {}), False
+        if new_room and self.server == home and await self._is_unknown_room(response, channel):
+            room = {"room_alias_name": _alias_name(channel), "visibility": "private", **await new_room()}
             response = await self._attach("POST", "/createRoom", body=room)
-            if problem_of(response).code == "M_ROOM_IN_USE":  # another agent has created it meanwhile
-                response = await self._join(alias)
+            is_created = problem_of(response).code != "M_ROOM_IN_USE"
+            if not is_created:  # another agent has created it meanwhile
+                response = await self._change("POST", alias, {})
+        if not is_created and response.status_code == 403 and problem_of(response).code == "M_FORBIDDEN":
+            raise NotInvited(problem_of(response).text, code=http_code(403))
         self.rooms[channel] = decode_success(response, _Room, self.shard).room_id
+        return is_created
+
+    async def invite(self, room: str, user_id: str) -> None:
+        response = await self._change("POST", f"/rooms/{quote(room)}/invite", {"user_id": user_id})
+        decode_success(response, dict, self.shard)
+
+    async def is_public(self, room: str) -> bool:
+        response = await self._attach("GET", f"/rooms/{quote(room)}/state/m.room.join_rules")
+        if response.status_code == 404:
+            return False
+        return decode_success(response, dict, self.shard).get("join_rule") == "public"
+
+    async def state(self, room: str) -> list[RoomState]:
+        response = await self._attach("GET", f"/rooms/{quote(room)}/state")
+        return decode_success(response, list[RoomState], self.shard)
+
+    async def put_state(self, room: str, kind: str, content: Mapping[str, Any]) -> None:
+        response = await self._change("PUT", f"/rooms/{quote(room)}/state/{kind}", content)
+        decode_success(response, dict, self.shard)
 
     async def _is_unknown_room(self, joined: httpx.Response, channel: str) -> bool:
         if joined.status_code == 500:  # Dendrite's answer to an unknown alias
@@ -212,10 +242,11 @@ class Account(MatrixLogin):
             await self._attach("GET", "/joined_rooms"), JoinedRooms, self.shard
         ).joined_rooms
 
-    async def _join(self, alias: str) -> httpx.Response:
+    async def _change(self, method: str, path: str, body: Mapping[str, Any]) -> httpx.Response:
+        """Make a call that stores an event. Repeat it after a short rate limit."""
         give_up_at = trio.current_time() + JOIN_S
         while True:
-            response = await self._attach("POST", alias, body={})
+            response = await self._attach(method, path, body=body)
             problem = problem_of(response)
             if not problem.is_rate_limit or trio.current_time() + problem.again_s > give_up_at:
                 return response

@@ -1,8 +1,4 @@
-"""The `canary.drivers.probes.ProbeDriver` for Matrix.
-
-The lasting channels of the probes are rooms with an alias, which users join without an invitation, because
-Synapse allows few of those.
-"""
+"""The `canary.drivers.probes.ProbeDriver` for Matrix."""
 
 import secrets
 from collections import Counter
@@ -34,6 +30,7 @@ from canary.drivers.matrix.actions import (
     presence_path,
     result_of,
 )
+from canary.drivers.matrix.admission import PROBES, Admission, RoomPlan, creation_content
 from canary.drivers.matrix.cleanup import (
     has_admin,
     invited_to,
@@ -55,12 +52,12 @@ from canary.drivers.matrix.hooks import (
 from canary.drivers.matrix.limits import EVENTS, INVITATIONS, PRESENCE, ActionTurns, Allowance, Use
 from canary.drivers.matrix.login import CLIENT, MatrixTokens, has_password, login_at
 from canary.drivers.matrix.requests import Answer, send
-from canary.drivers.matrix.rooms import RoomPlan, Rooms, at_once, creating, in_turn, joining
+from canary.drivers.matrix.rooms import Rooms, at_once, creating, in_turn, joining
 from canary.drivers.matrix.signals import FILTER, MatrixProbeSession
 from canary.drivers.net.tracing import default_span
 from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
 from canary.drivers.text import clean_name
-from canary.events import UNKNOWN, Canary
+from canary.events import UNKNOWN, Canary, CanaryName
 
 WAIT_MAX_S = 60.0
 """The longest that an action waits for a rate limit."""
@@ -68,11 +65,6 @@ WAIT_MAX_S = 60.0
 NO_PRESENCE = ("", "unknown")
 PRESENCE_LAG_S = 1.0
 """The time in which Dendrite stores a change of presence."""
-
-LASTING_STATE = [
-    RETENTION,
-    {"type": "m.room.join_rules", "content": {"join_rule": "public"}},
-]
 
 HIDDEN_HISTORY = {"type": "m.room.history_visibility", "content": {"history_visibility": "joined"}}
 """Keeps from a member who is added again the messages from its time outside. Only for Synapse: in such a room
@@ -102,13 +94,15 @@ ACTIONS = frozenset(
 class MatrixProbes:
     """The base class of `MatrixDriver`, which implements `ProbeDriver`.
 
-    `logged_in` returns the account of a user, and logs it in if necessary.
+    `logged_in` returns the account of a user, and logs it in if necessary. `log_in_apart` is for
+    `Admission`.
     """
 
     def __init__(
         self,
         shard: Shard,
         logged_in: Callable[[Canary], Awaitable[Account]],
+        log_in_apart: Callable[[Canary], Awaitable[Account]],
         allowance: Allowance,
         wall: Callable[[], float],
     ) -> None:
@@ -116,7 +110,9 @@ class MatrixProbes:
         self._account_of = logged_in
         self._allowance = allowance
         self._wall = wall
-        self._rooms = Rooms(allowance)
+        self._accounts: dict[CanaryName, Account] = {}
+        self._admission = Admission(shard, self._accounts, log_in_apart, allowance)
+        self._rooms = Rooms(allowance, self._admission)
         self._sessions = count(1)
         self._push_secret = secrets.token_hex(16)
         self._members: dict[str, Sequence[Canary]] = {}
@@ -153,24 +149,25 @@ class MatrixProbes:
         owner = await self._account_of(members[0])
         creator = await self._account_of(min(members, key=lambda member: load[member.name]))
         settings = {
-            "name": f"Probes of test clients: {channel}",
+            "name": f"{PROBES}: {channel}",
             "preset": "trusted_private_chat",
             "invite": [] if creator is owner else [owner.name],
-            "initial_state": [*LASTING_STATE, HIDDEN_HISTORY] if creator.is_on_synapse else LASTING_STATE,
+            "initial_state": [RETENTION, HIDDEN_HISTORY] if creator.is_on_synapse else [RETENTION],
         }
-        return RoomPlan(channel, creator, creator.server, settings)
+        return RoomPlan(channel, creator, creator.server, [one.name for one in members], settings=settings)
 
     async def _direct_room(self, account: Account, to: Account) -> str:
         channel = f"direct:{account.canary.name}-{to.canary.name}"
         settings = {
-            "name": "Probes of test clients",
+            "name": PROBES,
             "preset": "private_chat",
             "is_direct": True,
             "invite": [to.name],
         }
+        plan = RoomPlan(channel, account, account.server, settings=settings)
         for member in (account, to):
             if channel not in member.rooms:
-                await self._rooms.enter(member, [RoomPlan(channel, account, account.server, settings)])
+                await self._rooms.enter(member, [plan])
         return account.rooms[channel]
 
     async def _context_of(self, user: Canary, action: Action) -> tuple[Account, ActionContext]:
@@ -188,7 +185,12 @@ class MatrixProbes:
         if not room and not isinstance(action, WITHOUT_ROOM):
             raise SendRefused(f"there is no room for {action.channel}")
         return account, ActionContext(
-            account.name, room, lambda other: others[other.name].name, self._push_secret, self._wall()
+            account.name,
+            room,
+            lambda other: others[other.name].name,
+            self._push_secret,
+            self._wall(),
+            creation_content(self._shard),
         )
 
     @asynccontextmanager

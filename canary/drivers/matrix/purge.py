@@ -1,7 +1,7 @@
 """Deletes the old messages of canary's rooms with Synapse's admin API.
 
-A purge deletes the messages of all users of a room, and anyone who has its alias can join it. So it stops at
-the first message of a user who is no canary. It never deletes state events, such as joins.
+A purge deletes the messages of all users of a room. So it stops at the first message of a user who is no
+canary. It never deletes state events, such as joins.
 
 A purge is one transaction, during which a Synapse on SQLite serves no user. So each deletes few messages.
 Messages are also read singly: for each one that it returns, that server may search the whole room for edits.

@@ -4,12 +4,12 @@ A room is looked up first, and joined only by a user who is not in it.
 """
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
 from canary.drivers import AttachError, DriverError, LoginHeld, Unauthorized, WrongProtocol
+from canary.drivers.matrix.admission import Admission, RoomPlan
 from canary.drivers.matrix.homeserver import Account
 from canary.drivers.matrix.limits import EVENTS, JOINS, JOINS_OF_ROOM, NEW_ROOMS, Allowance, Use
 from canary.events import Canary
@@ -21,22 +21,11 @@ With more, a small homeserver would not answer in time.
 """
 
 
-class RoomPlan(NamedTuple):
-    """The room of a channel, and who creates it if it does not exist.
-
-    `home` and `settings` are as in `Account.join`.
-    """
-
-    channel: str
-    creator: Account
-    home: str
-    settings: Mapping[str, Any] | None = None
-
-
 class Rooms:
     """The rooms that the users of one driver are in."""
 
-    def __init__(self, allowance: Allowance) -> None:
+    def __init__(self, allowance: Allowance, admission: Admission) -> None:
+        self._admission = admission
         self.ids: dict[str, str] = {}
         """Channel -> id of its room."""
         self._allowance = allowance
@@ -62,6 +51,7 @@ class Rooms:
                     account.rooms[plan.channel] = room
                 elif plan.channel not in account.rooms:
                     await self._change(account, plan, [*joining(account.canary), (JOINS_OF_ROOM, room)])
+                await self._admission.make_private(account, plan)
 
     async def _find_or_create(self, asker: Account, plan: RoomPlan) -> str:
         async with self._creating[plan.channel]:
@@ -74,7 +64,7 @@ class Rooms:
     async def _change(self, account: Account, plan: RoomPlan, uses: Sequence[Use]) -> None:
         await self._allowance.take(uses)
         async with self._changes:
-            await account.join(plan.channel, plan.home, plan.settings)
+            await self._admission.join(account, plan)
         self._allowance.postpone(uses)
 
 

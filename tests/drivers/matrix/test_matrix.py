@@ -32,7 +32,7 @@ from canary.drivers.matrix.homeserver import PAGES_MAX
 from canary.drivers.polls import ON_POLL, SETTLED_S
 from canary.events import Shape, Stamp
 from tests.drivers.conftest import FLEET, SHARD, open_and_close, require_proxy
-from tests.drivers.matrixserver import CHAT, Homeserver, InMemory, at_path, open_on, prepare_on, refused
+from tests.drivers.matrixserver import CHAT, Homeserver, InMemory, Room, at_path, open_on, prepare_on, refused
 
 NEWS_MAX, PAGE, SEARCH_PAGE = 50, 100, 20
 POLL_S, WAIT_MIN_S = 2.0, 0.5
@@ -562,7 +562,7 @@ async def test_concurrent_calls_with_a_rejected_token_need_one_login(
 # --- rooms, and the names of nodes --------------------------------------------------------------------------
 
 
-async def test_rooms_are_unlisted_and_outsiders_do_not_join_them(
+async def test_rooms_are_private_and_outsiders_do_not_join_them(
     opened, homeserver, canaries, beat, autojump_clock
 ):
     members, outsider = canaries[:2], structs.replace(canaries[2], member=False)
@@ -572,16 +572,11 @@ async def test_rooms_are_unlisted_and_outsiders_do_not_join_them(
         with pytest.raises(SendRefused, match=f"{outsider.name} is not in the room of canary:heartbeats"):
             await driver.send(outsider, beat(outsider))
     rooms = [json.loads(request.content) for request in homeserver.asked("/createRoom")]
-    assert rooms == [
-        {
-            "room_alias_name": f"canary-{name}",
-            "name": f"Heartbeats of test clients: canary:{name}",
-            "visibility": "private",
-            "preset": "public_chat",  # other agents may join
-            "initial_state": [{"type": "m.room.retention", "content": {"max_lifetime": 86_400_000}}],  # a day
-        }
-        for name in ("heartbeats", "heartbeats-2")
-    ]
+    for room, name in zip(rooms, ("heartbeats", "heartbeats-2"), strict=True):
+        assert (room["room_alias_name"], room["visibility"]) == (f"canary-{name}", "private")
+        assert (room["preset"], room["creation_content"]) == ("private_chat", {"m.federate": False})
+        assert {"type": "m.room.retention", "content": {"max_lifetime": 86_400_000}} in room["initial_state"]
+    assert [len(room["invite"]) for room in rooms] == [2, 0]  # the keeper and the other member
     inside = {canary.name for canary in members}
     assert homeserver.rooms == {
         f"#canary-{name}:canary.test": inside for name in ("heartbeats", "heartbeats-2")
@@ -595,7 +590,9 @@ async def test_a_room_that_another_agent_creates_at_the_same_time_is_joined(
         if not request.url.path.endswith("/createRoom"):
             return None
         alias = json.loads(request.content)["room_alias_name"]
-        homeserver.rooms[f"#{alias}:canary.test"] = {"another"}
+        homeserver.rooms[f"#{alias}:canary.test"] = Room(
+            "another", "@another:canary.test", preset="public_chat"
+        )
         return refused(400, "M_ROOM_IN_USE")
 
     homeserver.odd = create_first
