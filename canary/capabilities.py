@@ -377,6 +377,8 @@ class Capabilities:
     The driver then implements `FurtherUsers`."""
     initial_functions: tuple[str, ...] | None = None
     """The only functions that `canary init` tries, if the others burden the chat. None: all."""
+    hosted_period_s: float = 0.0
+    """The shortest default period at `hosted_domains`. With it a shard fits the provider's smallest plan."""
 
     def gap(self, function: str) -> str:
         """Return why it cannot probe a function that is not in `functions`, as a clause for people."""

@@ -17,7 +17,7 @@ from canary.plan import MONTH_S, make_plan
 from canary.testing import chat
 from canary.usage import usage_of
 from tests.support.one_address import one_address
-from tests.support.proving import invoke
+from tests.support.proving import ROOT, invoke
 from tests.support.simulated import one_shard, simulate
 
 pytestmark = pytest.mark.usefixtures("rough_promises")
@@ -32,7 +32,9 @@ HOSTED_INIT = ("init", "https://chat.stream-io-api.com", *OFFLINE)
 @pytest.mark.parametrize("channels", [2, 24])
 def test_the_estimate_is_within_a_twentieth_of_the_calls_that_a_fleet_makes(monkeypatch, channels):
     config, calls, lasted_s = one_shard(renew_s=20), Counter(), 60
-    config = replace(config, shards=(replace(config.shards[0], channel_count=channels),))
+    # The estimate leaves out the clean-up, which is rare, but begins in the counted minute.
+    shard = replace(config.shards[0], channel_count=channels, keep_heartbeats_s=None)
+    config = replace(config, shards=(shard,))
     handle = chat.MemoryTransport.handle_async_request
 
     async def count(transport, request):
@@ -88,6 +90,18 @@ def written(place, *options, init=INIT):
     shown = invoke("config", "--json", cwd=place, SECRET="s" * 32).json
     (usage,) = shown["usage"]
     return " ".join([*done.stderr.split(), *done.stdout.split(), *shown["warnings"]]), usage
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/howto/stream.md"])
+@pytest.mark.parametrize("has_period", [True, False])
+def test_the_first_example_fits_the_smallest_plan_of_hosted_stream(page, has_period):
+    text = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)[0]
+    text = text.replace("chat.example.com", "chat.stream-io-api.com")
+    environ = dict.fromkeys(("CHAT_SECRET", "STREAM_SECRET"), "s" * 32)
+    config = parse(text if has_period else text.replace("\nperiod", "\n# period"), environ, str, Drivers())
+    (usage,) = usage_of([make_plan(config, Random(0))])
+    assert usage.calls < 1_900_000
+    assert usage.stored_messages == pytest.approx(usage.messages / 30)
 
 
 def test_init_fits_the_smallest_plan_of_hosted_stream_and_states_the_later_alert(tmp_path):

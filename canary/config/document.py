@@ -91,6 +91,7 @@ USERS_MAX = 64
 With more, it would take longer than five minutes to try them all.
 """
 
+KEEP_HEARTBEATS_S = 86400.0
 KEEP_LOOKUPS_MIN = 10
 """Heartbeats are kept in the chat at least this many times as long as they may be looked up."""
 
@@ -244,12 +245,12 @@ def _config(top: "Table", receivers: Receivers | None) -> Config:
 def _heartbeats(table: "Table", shards: Collection[Shard], timings: Collection[ShardTiming]) -> Heartbeats:
     default = Heartbeats()
     with_own_period = {timing.shard for timing in timings if timing.period_s}
-    usual_s = [shard.driver.default_period_s for shard in shards if shard.name not in with_own_period]
+    usual_s = [shard.default_period_s for shard in shards if shard.name not in with_own_period]
     period_s = table.duration("period", min(usual_s, default=default.period_s))
     if not table.has("period"):
         timings = [
-            replace(timing, period_s=shard.driver.default_period_s)
-            if not timing.period_s and shard.driver.default_period_s > period_s
+            replace(timing, period_s=shard.default_period_s)
+            if not timing.period_s and shard.default_period_s > period_s
             else timing
             for shard, timing in zip(shards, timings, strict=True)
         ]
@@ -417,9 +418,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
             if table.any_of(key, f"{key}_env", f"{key}_file")
         },
         channel_count=table.count("channels", 2, CHANNELS_MAX),
-        keep_heartbeats_s=table.time_to_keep("keep_heartbeats", None)
-        if table.has("keep_heartbeats")
-        else None,
+        keep_heartbeats_s=_keep_heartbeats_s(table, driver),
         users=table.count("users", 0, USERS_MAX) if table.has("users") else 0,
         address_per_node=_address_per_node(table),
         min_nodes=table.count("min_nodes", 0, NODES_MAX) if table.has("min_nodes") else 0,
@@ -454,6 +453,16 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         table.problem("channel", f'must read `type:id`, such as "canary:heartbeats", with {most}')
     table.close()
     return shard
+
+
+def _keep_heartbeats_s(table: "Table", driver: Capabilities) -> float | None:
+    key = "keep_heartbeats"
+    if not table.has(key):
+        return KEEP_HEARTBEATS_S if driver.removes_heartbeats else None
+    if str(table.values[key]).strip().lower() == "false":
+        table.known.add(key)
+        return None
+    return table.time_to_keep(key, None)
 
 
 def _check_removal(table: "Table", shard: Shard) -> None:

@@ -89,7 +89,8 @@ class Heartbeats:
     # Shards can differ in `period_s`, `deadline_s` and `renew_s`. Read these three from the result of `of`.
 
     period_s: float = 1.0
-    """The interval between two heartbeats of a sender. A failed heartbeat is never sent again."""
+    """The interval between two heartbeats of a sender. A failed heartbeat is never sent again.
+    Recipes and hosted Stream have longer defaults."""
     deadline_s: float = 5.0
     """A heartbeat that arrives later than this is `late`; one that never arrives is missing. Counted from its
     intended send time.
@@ -262,9 +263,9 @@ class Shard:
     partitions, and a fault may affect only some. All agents of the shard must have the same number.
     """
     keep_heartbeats_s: float | None = None
-    """The age at which canary deletes its heartbeats from the chat. It deletes nothing else. The agent in the
-    shard's `region` does that, also for `canary check` and `canary gate`. With the driver `custom`, each
-    agent deletes its own. The page "Drivers" says which drivers can delete."""
+    """The age at which canary deletes its heartbeats from the chat, or `false` for never. It deletes nothing
+    else. The agent in the shard's `region` does that, also for `canary check` and `canary gate`. With the
+    driver `custom`, each agent deletes its own. The page "Drivers" says which drivers can delete."""
     users: int = 0
     """The number of accounts that an agent tests in turn, to find a fault that hits only some users. It
     includes the test clients' own accounts, and adds no heartbeats. The page "Drivers" says which drivers
@@ -355,8 +356,26 @@ class Shard:
 
     @property
     def expects_several_nodes(self) -> bool:
-        """Whether a key suggests that its `url` leads to several nodes."""
-        return self.min_nodes > 1 or self.node_from is not None or bool(self.address_per_node)
+        """Whether a key suggests that its `url` leads to several nodes, which are worth a search.
+
+        A provider names no nodes, and bills for each call of a search.
+        """
+        counts_nodes = self.min_nodes > 1 and not self.is_at_provider
+        return counts_nodes or self.node_from is not None or bool(self.address_per_node)
+
+    @property
+    def is_at_provider(self) -> bool:
+        """Whether an address is in the driver's `hosted_domains`."""
+        domains = tuple(f".{domain}" for domain in self.driver.hosted_domains)
+        try:
+            return any(f".{urlsplit(url).hostname}".rstrip(".").endswith(domains) for url in self.urls)
+        except ValueError:  # the reader of the file reports that address
+            return False
+
+    @property
+    def default_period_s(self) -> float:
+        """The period of its heartbeats if the configuration gives none."""
+        return max(self.driver.default_period_s, self.driver.hosted_period_s if self.is_at_provider else 0.0)
 
     @property
     def sending_regions(self) -> tuple[str, ...]:

@@ -353,11 +353,11 @@ class Table:
         return value_s
 
     def time_to_keep(self, key: str, default: float | None, lower_case_max: int = 0) -> float:
-        """Return the seconds after which data is deleted. With no `default`, only this key causes that.
+        """Return the seconds after which data is deleted. With no `default`, `false` switches that off.
 
         What may mean months, by `possible_months`, is read as months: a deletion cannot be undone.
         """
-        no_limit = "remove this key, or with a recipe write `false`" if default is None else LONG_TIME
+        no_limit = "write `false`" if default is None else LONG_TIME
         value_s = self._seconds(key, default, no_limit)
         if months := possible_months(str(self.values.get(key, "")), lower_case_max):
             self.warn(key, months_warning(months, "months"))

@@ -108,8 +108,9 @@ def plan_of(text: str, *regions: str):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        (STREAM, 'a month in eu. To delete old ones: set keep_heartbeats = "1d"'),
-        (STREAM + KEEP, ""),
+        (STREAM + "keep_heartbeats = false", "a month in eu. To delete old ones: remove `keep_heartbeats"),
+        (STREAM, ""),
+        (DESCRIBED + DELETE + 'history.get = "/messages"', ""),
         (DESCRIBED + 'history.get = "/messages"', "describe `events.delete`"),
         (DESCRIBED, ""),
         (PAGE, "give the room a retention policy"),

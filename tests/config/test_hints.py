@@ -58,7 +58,7 @@ def test_a_latency_above_the_deadline_loads_with_a_warning(key):
         ('journal.keep = "6 months"', '"180d"'),
         ('journal.keep = "1y"', '"365d"'),
         ('journal.keep = "Forever"', '"3650d"'),
-        ('shards.chat.keep_heartbeats = "forever"', "remove this key, or with a recipe write `false`"),
+        ('shards.chat.keep_heartbeats = "forever"', "for no limit, write `false`"),
         ("shards.chat.keep_heartbeats = true", "not a switch"),
         ("traces.protocol = true", "one of http/protobuf, grpc"),
         ('traces.protocol = "gRPC"', "`grpc`"),

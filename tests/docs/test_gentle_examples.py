@@ -34,12 +34,12 @@ def shards() -> Iterator[object]:
 
 @pytest.mark.parametrize(("text", "shard"), list(shards()))
 def test_an_example_limits_its_storage_and_its_rate(text, shard):
-    assert "keep_heartbeats" in shard or "# No `keep_heartbeats`: " in text
+    document, driver = tomllib.loads(text), Drivers()[shard.get("driver", "stream")]
+    assert shard.get("keep_heartbeats", driver.removes_heartbeats) or "# No `keep_heartbeats`: " in text
     if "://127." not in str(shard):  # a chat on this machine has no users to protect
-        document, driver = tomllib.loads(text), Drivers()[shard.get("driver", "stream")]
-        period = shard.get("period") or document.get("heartbeat", {}).get(
-            "period", f"{driver.default_period_s}s"
-        )
+        is_hosted = any(domain in str(shard) for domain in driver.hosted_domains)
+        default_s = driver.hosted_period_s if is_hosted else driver.default_period_s
+        period = shard.get("period") or document.get("heartbeat", {}).get("period", f"{default_s}s")
         senders = len(shard.get("nodes", ())) or shard.get("canaries", driver.default_canaries)
         regions = len(document["regions"]) if shard.get("send_from") == "all" else 1
         assert float(period.removesuffix("s")) >= _period_s(driver, senders * regions)

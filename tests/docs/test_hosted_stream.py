@@ -19,4 +19,4 @@ def test_the_configuration_is_valid_and_has_the_bill_on_the_page(tmp_path):
     done = invoke("config", cwd=tmp_path, STREAM_SECRET="a secret")
     assert done.code == 0, done.stderr
     assert bill in done.stdout
-    assert "the smallest plan includes" in done.stdout
+    assert "the smallest plan includes" not in done.stdout

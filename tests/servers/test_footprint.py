@@ -44,7 +44,7 @@ def test_on_synapse_the_agent_deletes_its_old_messages_and_files_and_none_of_a_p
             alice.write(hers, text)
         file = alice.call("POST", "/_matrix/media/v3/upload")["content_uri"].removeprefix("mxc://")
         path = tmp_path / "regions.toml"
-        path.write_text(path.read_text().replace('keep_heartbeats = "1d"', 'keep_heartbeats = "200s"'))
+        path.write_text(path.read_text().replace("[shards.chat]", '[shards.chat]\nkeep_heartbeats = "200s"'))
         of_init, began_ms = len(rows("SELECT 1 FROM room_aliases")), time.time() * 1000
 
         with canary_running(

@@ -103,7 +103,7 @@ def _driver_text(driver: Capabilities) -> str:
         "Limits": f"{limits.live_per_client_per_s:g} live messages a second to a client, and "
         f"{limits.calls_per_user_per_min:g} calls a minute by a user ({limits.source})",
         "`users`": f"no, {driver.users_gap}" if driver.users_gap else "yes",
-        "Clean-up": "with `keep_heartbeats`" if driver.removes_heartbeats else driver.clean_up or "none",
+        "Clean-up": "after `keep_heartbeats`" if driver.removes_heartbeats else driver.clean_up or "none",
     }
     keys = f"{driver.name}.md" if driver.guide else f"configuration.md#keys-of-{driver.name}"
     parts = [

@@ -154,7 +154,7 @@ DEFAULTS = {
     "shards.NAME.certificate_file": "none",
     "shards.NAME.key_file": "none",
     "heartbeat.leave_after": "by the number of nodes",
-    "shards.NAME.keep_heartbeats": "for ever",
+    "shards.NAME.keep_heartbeats": "1d if the driver can delete",
     "shards.NAME.connect_every": "by the load",
     "shards.NAME.min_nodes": "not stated",
     "shards.NAME.users": "one for each test client",

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from math import ceil, inf
 from random import Random
-from urllib.parse import urlsplit
 
 from canary.config import Config, Shard
 from canary.extra_budget import REFILL_S, RESERVE, Extra, ExtraBudget
@@ -77,9 +76,7 @@ def is_hosted(shard: Shard) -> bool:
 
     A server that only speaks its protocol is not.
     """
-    domains = shard.driver.hosted_domains
-    hosts = {(urlsplit(url).hostname or "").rstrip(".") for url in shard.urls}
-    return not domains or any(f".{host}".endswith(f".{domain}") for host in hosts for domain in domains)
+    return not shard.driver.hosted_domains or shard.is_at_provider
 
 
 def included_calls(shard: Shard) -> float:

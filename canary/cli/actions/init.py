@@ -195,17 +195,14 @@ def _chosen(config: Config, path: Path, given: Sequence[str], may_try: bool) -> 
 
 
 def _heartbeat_lines(shard: Shard) -> Iterator[str]:
-    """Yield the lines of the keys `users`, `channels` and `keep_heartbeats`, if the driver allows them."""
+    """Yield the lines of the keys `users` and `channels`, if the driver allows them."""
     driver = shard.driver
     if driver.initial_users > len(shard.entries):  # each entry has a canary with an account of its own
         yield "# A fault may affect only some users or channels."
         yield f"users = {driver.initial_users}"
     if driver.initial_channels > 2:
         yield f"channels = {driver.initial_channels}"
-    if driver.removes_heartbeats and not shard.keep_heartbeats_s:
-        yield "# After this time canary deletes its own heartbeats from the chat."
-        yield 'keep_heartbeats = "1d"'
-    elif driver.clean_up and not driver.removes_heartbeats:
+    if driver.clean_up and not driver.removes_heartbeats:
         say(f"Canary's messages stay in the chat. To have the old ones deleted: {driver.clean_up}.")
 
 

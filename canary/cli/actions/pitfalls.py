@@ -33,7 +33,7 @@ def storage_warnings(config: Config, usage: Iterable[Usage]) -> Iterator[str]:
         stores = Oracle.STORED in shard.driver.oracles or shard.driver.opens_pages
         remedy = shard.driver.clean_up if stores else ""
         if shard.driver.removes_heartbeats:
-            remedy = 'set keep_heartbeats = "1d" in the shard'
+            remedy = "remove `keep_heartbeats = false` from the shard"
         if remedy and used.stored_messages and not shard.keep_heartbeats_s:
             by_remedy.setdefault(remedy, []).append(used)
     for remedy, parts in by_remedy.items():

@@ -140,7 +140,7 @@ CAPABILITIES: Capabilities = Capabilities(
     topology=Topology(is_described=True),
     users_gap="",
     gaps=gaps_of(None),
-    clean_up="describe `events.delete` with `{target}`, and set `keep_heartbeats`",
+    clean_up="describe `events.delete` with `{target}`",
     senders_remove=True,
     actions=ACTIONS,
     notices=NOTICES,

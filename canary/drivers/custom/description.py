@@ -269,7 +269,7 @@ class Description:
     """The secret of each existing account. If there are any, they replace `user`."""
     old_messages: OldMessages | None = None
     deletion: Any = None
-    """With `keep_heartbeats`, the pattern of the event that reports a deletion. It may repeat the text."""
+    """The pattern of the event that reports a deletion. It may repeat the text."""
     limits: Limits = UNKNOWN_LIMITS
     limit_header: str = ""
     """The header in which `history` states how many calls of a kind the account may make in a minute."""

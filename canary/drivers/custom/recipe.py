@@ -27,6 +27,8 @@ USER = Option("user", "The user name or email address of the account, if the sec
 
 ALTERNATIVES = ({"frame", *METHODS}, {"frame", *ENCODINGS})
 """A step has only one key of each set."""
+WITH_DEFAULT = ("keep_heartbeats",)
+"""The keys whose `false` stays, because without them a default of canary would apply."""
 
 
 class _About(msgspec.Struct, forbid_unknown_fields=True):
@@ -184,7 +186,7 @@ def _overridden(defaults: dict[str, Any], given: dict[str, Any]) -> dict[str, An
         default = merged.get(key, False)
         if isinstance(value, dict) and isinstance(default, dict):
             merged[key] = _overridden(default, value)
-        elif value is False and not isinstance(default, bool):
+        elif value is False and not isinstance(default, bool) and key not in WITH_DEFAULT:
             del merged[key]
         else:
             merged[key] = value

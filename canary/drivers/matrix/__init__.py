@@ -110,10 +110,7 @@ CAPABILITIES: Capabilities = Capabilities(
     notices=NOTICES,
     secrets=SECRETS,
     deletes_probes=False,  # a redaction is one more event
-    clean_up=(
-        "on a single Synapse, set `keep_heartbeats` and give an administrator's access token in "
-        "`admin_token_env`"
-    ),
+    clean_up="on a single Synapse, give an administrator's access token in `admin_token_env`",
 )
 
 

@@ -17,7 +17,7 @@ SECRETS = {
     ),
     ADMIN_TOKEN: (
         "The access token of a server administrator. With it, canary deletes the rooms and files that its "
-        "probes create, and with `keep_heartbeats` its old messages."
+        "probes create, and its old messages."
     ),
 }
 

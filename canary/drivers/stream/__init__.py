@@ -62,6 +62,7 @@ CAPABILITIES = Capabilities(
     login_gap="your application logs users in, and the chat only checks their tokens",
     removes_heartbeats=True,
     hosted_domains=("stream-io-api.com",),
+    hosted_period_s=8.0,
     initial_channels=24,
     users_gap="",
     initial_users=24,

@@ -48,6 +48,8 @@ the whole application.
 """
 SERVER_READS = 10
 """The server reads this many times as often."""
+SERVER_DELETIONS = 4
+"""The server deletes single messages this many times as often: a fifth of the application's limit."""
 PAGES_MAX = 300
 """The most pages of one channel that one run reads. It leaves the rest to the next run."""
 GAP_S = 0.001
@@ -112,7 +114,7 @@ class _Sweep:
             is_left_over = self._is_left_over(creator, channel.field(FIELD), channel.created_at)
             if is_left_over and self._are_all_by_team(state.messages):
                 await self._api.pacer.wait_turn(PacedEndpoint.DELETE_CHANNEL)
-                await self._delete(channel_path(channel.cid), {"hard_delete": "true"})
+                await _delete(self._api, self._user, channel_path(channel.cid), {"hard_delete": "true"})
 
     async def _channels(self) -> list[ChannelState]:
         states: list[ChannelState] = []
@@ -141,8 +143,8 @@ class _Sweep:
                 continue  # the replies would be deleted with it
             for file in message.files:  # first, because only the message names the file
                 await self._api.pacer.wait_turn(PacedEndpoint.DELETE_FILE)
-                await self._delete(f"{channel_path(state.channel.cid)}/file", {"url": file})
-            await self._delete(message_path(message.id), {"hard": "true"})
+                await _delete(self._api, self._user, f"{channel_path(state.channel.cid)}/file", {"url": file})
+            await _delete(self._api, self._user, message_path(message.id), {"hard": "true"})
 
     def _is_left_over(self, author: str, probe_id: str, created_at: object) -> bool:
         created_wall = wall_of(created_at)
@@ -162,19 +164,21 @@ class _Sweep:
         response, _ = await self._api.send(self._user, call)
         return decode(response, _Replies).messages
 
-    async def _delete(self, path: str, query: Mapping[str, str]) -> None:
-        async with self._api.cleanup_pace.deleting():
-            response, _ = await self._api.send(self._user, ApiCall("DELETE", path, query, None))
-        is_gone_already = not response.is_success and problem_of(response).code == DOES_NOT_EXIST
-        if not is_gone_already:
-            decode(response, dict)  # raises if it is an error
+
+async def _delete(api: Api, user: Canary, path: str, query: Mapping[str, str]) -> None:
+    async with api.cleanup_pace.deleting():
+        response, _ = await api.send(user, ApiCall("DELETE", path, query, None))
+    is_gone_already = not response.is_success and problem_of(response).code == DOES_NOT_EXIST
+    if not is_gone_already:
+        decode(response, dict)  # raises if it is an error
 
 
 class Truncation:
     """One run that deletes the heartbeats of `fleet` from before a Unix time.
 
     To truncate a channel takes one call, but deletes the messages of everyone. So each message is read first,
-    the oldest first, and the channel is truncated only up to the first that no canary of the fleet has sent.
+    the oldest first, and the channel is truncated only up to the first that no canary of the fleet has
+    sent. Later heartbeats are deleted one by one, and so are those in a channel that canary has not created.
     """
 
     def __init__(self, api: Api, asker: Canary, fleet: str, before_wall: float) -> None:
@@ -199,18 +203,26 @@ class Truncation:
             raise first_failure
 
     async def _truncate(self, channel: str, creator: str) -> None:
-        if creator != self._asker.name and REGION_END not in creator:
-            raise DriverError(
-                f"the channel {channel} was created by `{creator[:80]}`, "
-                "who is no test client, so canary deletes nothing in it; "
-                "give the fleet a `channel` that does not exist yet"
-            )
-        if obstacle := await self._truncate_in_steps(channel):
-            raise DriverError(
-                f"the message `{obstacle[:80]}` in the channel {channel} is not a heartbeat of this fleet, "
-                "or has replies, and canary deletes nothing after it; delete it for good, "
-                "or give the fleet a `channel` of its own"
-            )
+        is_own = creator == self._asker.name or REGION_END in creator
+        if not is_own or await self._truncate_in_steps(channel):
+            await self._delete_singly(channel)
+
+    async def _delete_singly(self, channel: str) -> None:
+        bound = {"created_at_after": Version.V1.time(1)}
+        for _ in range(PAGES_MAX):
+            if not (page := await self._page(channel, bound, MESSAGES_MAX)):
+                return
+            for raw in page:
+                message = _decoded(raw)
+                wall = wall_of(message.created_at)
+                if wall is not None and wall >= self._before_wall:
+                    return
+                if wall is None or message.reply_count or not self._is_own_heartbeat(message, raw):
+                    bound = {"id_gt": message.id}  # a deleted message cannot be the bound
+                    continue
+                await trio.sleep(CALL_EVERY_S / SERVER_DELETIONS if self._api.is_server else CALL_EVERY_S)
+                await _delete(self._api, self._asker, message_path(message.id), {"hard": "true"})
+        raise DriverError(f"the channel {channel} has more old messages than canary reads at a time")
 
     async def _truncate_in_steps(self, channel: str) -> str:
         """Delete the old heartbeats with which a channel begins. Return the id of a message in the way."""

@@ -437,6 +437,7 @@ class Nakama(Product):
     def __init__(self) -> None:
         super().__init__()
         self._stored: defaultdict[str, list[Any]] = defaultdict(list)
+        self.removed: list[Any] = []
 
     def notify(self) -> None:
         for client in self.clients:
@@ -452,10 +453,25 @@ class Nakama(Product):
                 client.send({"cid": frame["cid"], "channel": {"id": f"2...{room}"}})
             case {"channel_message_send": {"channel_id": channel, "content": content} as message}:
                 assert isinstance(json.loads(content), dict)
+                number = len(self.removed) + sum(map(len, self._stored.values()))
+                message |= {"message_id": f"m{number}", "code": 0, "sender_id": self._user_of(client)}
                 self._stored[channel].insert(0, message)
-                client.send({"cid": frame["cid"], "channel_message_ack": {"channel_id": channel}})
-                for member in self.reached(channel):
-                    member.send({"channel_message": message})
+                self._announce(client, frame["cid"], message)
+            case {"channel_message_remove": {"channel_id": channel, "message_id": name}}:
+                (message,) = (one for one in self._stored[channel] if one["message_id"] == name)
+                assert message["sender_id"] == self._user_of(client)
+                self._stored[channel].remove(message)
+                self.removed.append(message)
+                self._announce(client, frame["cid"], message | {"code": 2, "content": "{}"})
+
+    def _user_of(self, client: Client) -> str:
+        return self.tokens.get(client.query["token"], "")
+
+    def _announce(self, client: Client, cid: str, message: Any) -> None:
+        ack = {key: message[key] for key in ("channel_id", "message_id", "code")}
+        client.send({"cid": cid, "channel_message_ack": ack})
+        for member in self.reached(message["channel_id"]):
+            member.send({"channel_message": message})
 
     def _is_server_key(self, credentials: str) -> bool:
         key, password = _basic(credentials)

@@ -343,6 +343,12 @@ async def test_old_heartbeats_go_and_those_with_a_reply_and_a_persons_messages_s
     assert {one.id for _, one in chat.deleted} == {one.id for one in others if WORD in one.text}
 
 
+async def test_old_heartbeats_go_from_nakama(autojump_clock):
+    chat, config = STAND_INS["nakama"](), recipe("nakama", 'keep_heartbeats = "200s"\nperiod = "4s"')
+    assert_silent(*await play(chat, config, partial(trio.sleep, 280)))
+    assert len({message["sender_id"] for message in chat.removed}) == 3
+
+
 @pytest.mark.slow
 @pytest.mark.long
 async def test_two_agents_with_one_account_do_not_delete_the_same_heartbeats(autojump_clock):

@@ -4,6 +4,7 @@
 """
 
 import json
+from datetime import datetime
 from email.utils import formatdate
 
 import httpx
@@ -21,6 +22,7 @@ from tests.drivers.conftest import CANARIES, FLEET, SHARD, OddNetwork
 CHANNEL = SHARD.channels[0]
 SENDER = structs.replace(CANARIES[0], name="us-east-at-n1")
 BEFORE_WALL = 1000.0
+EPOCH = "1970-01-01T00:00:00Z"
 
 
 class Channel:
@@ -40,6 +42,12 @@ class Channel:
         document = {}
         if request.method == "DELETE" or path.endswith("/truncate"):
             self.deletions.append(body.get("truncated_at", path))
+            until_ns = datetime.fromisoformat(body.get("truncated_at", EPOCH)).timestamp() * 1e9
+            self.messages = [
+                one
+                for one in self.messages
+                if one["created_at"] > until_ns and path != f"/messages/{one['id']}"
+            ]
         elif path.endswith("/replies"):
             document = {"messages": self.replies}
         elif path.endswith("/query"):
@@ -91,9 +99,10 @@ async def test_a_channel_is_truncated_only_up_to_a_message_of_a_person(driver_of
     own += [heartbeat(SENDER.name, 4, user={"id": f"{SENDER.region}-user-chat-7"})]
     channel = Channel("us-east-at-gone", *own, copy, heartbeat(SENDER.name, 3))
     async with driver_of(channel) as driver:
-        with pytest.raises(DriverError, match=f"`{copy['id']}`"):
-            await driver.remove_heartbeats(SENDER, BEFORE_WALL)
-    assert [until[:23] for until in channel.deletions] == ["1970-01-01T00:00:12.001"]
+        await driver.remove_heartbeats(SENDER, BEFORE_WALL)
+    until, later = channel.deletions
+    assert (until[:23], later) == ("1970-01-01T00:00:12.001", f"/messages/e1.{SENDER.name}.3")
+    assert [message["id"] for message in channel.messages] == [copy["id"]]
 
 
 async def test_the_backlog_of_a_renamed_region_goes_in_steps_after_the_chat_was_slow(driver_of, beat):
@@ -114,16 +123,18 @@ async def test_the_backlog_of_a_renamed_region_goes_in_steps_after_the_chat_was_
     assert [until[14:23] for until in channel.deletions] == ["04:19.001", "10:34.001", "11:49.001"]
 
 
-@pytest.mark.parametrize(
-    ("creator", "now_wall", "reason"),
-    [("alice", 2000.0, "created by `alice`"), (SENDER.name, 900.0, "correct the clock")],
-)
-async def test_nothing_is_truncated_in_a_foreign_channel_or_by_a_wrong_clock(
-    driver_of, creator, now_wall, reason
-):
-    channel = Channel(creator, heartbeat(SENDER.name), now_wall=now_wall)
+async def test_in_a_persons_channel_heartbeats_are_deleted_one_by_one(driver_of):
+    hers, ours = heartbeat("alice"), heartbeat(SENDER.name)
+    async with driver_of(channel := Channel("alice", hers, ours)) as driver:
+        await driver.remove_heartbeats(SENDER, BEFORE_WALL)
+    assert channel.deletions == [f"/messages/{ours['id']}"]
+
+
+@pytest.mark.parametrize("creator", ["alice", SENDER.name])
+async def test_nothing_is_deleted_by_a_wrong_clock(driver_of, creator):
+    channel = Channel(creator, heartbeat(SENDER.name), now_wall=900.0)
     async with driver_of(channel) as driver:
-        with pytest.raises(DriverError, match=reason):
+        with pytest.raises(DriverError, match="correct the clock"):
             await driver.remove_heartbeats(SENDER, BEFORE_WALL)
     assert channel.deletions == []
 

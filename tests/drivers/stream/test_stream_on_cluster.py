@@ -14,7 +14,7 @@ import trio
 from msgspec import structs
 
 from canary.config import Secret, parse
-from canary.drivers import DriverError, SenderRefused, SendRefused, probes
+from canary.drivers import SenderRefused, SendRefused, probes
 from canary.drivers.plugins import Drivers
 from canary.drivers.probes import Notice
 from canary.drivers.stream import cleanup, open_driver
@@ -437,9 +437,7 @@ async def test_a_canary_without_the_secret_can_attach_to_many_channels_again_and
         assert (found.ids, found.unknown) == ({one.id for one in sent}, {one.id for one in never[3:]})
 
 
-async def test_old_heartbeats_are_removed_but_nothing_from_the_first_message_of_others_on(
-    shard, canaries, monkeypatch
-):
+async def test_old_heartbeats_are_removed_and_the_messages_of_others_stay(shard, canaries, monkeypatch):
     # The cluster runs in real time: the pauses would take 5 s, and a full page 300 sends.
     monkeypatch.setattr(cleanup, "CALL_EVERY_S", 0)
     monkeypatch.setattr(cleanup, "MESSAGES_MAX", 2)
@@ -464,12 +462,10 @@ async def test_old_heartbeats_are_removed_but_nothing_from_the_first_message_of_
         shared, alone = own.channels
         old = [*await send(driver, alone, 5), *await send(driver, shared)]
         checked = await send(check, spot.channel)
-        kept = [*await send(other, shared), *await send(driver, shared)]
+        kept = await send(other, shared)
+        old += await send(driver, shared, 3)
         before_wall = time.time()
         kept += await send(driver, alone)
-        with pytest.raises(
-            DriverError, match=f"`{kept[0].id}` in the channel {shared} is not a heartbeat of this fleet"
-        ):
-            await driver.remove_heartbeats(sender, before_wall, [*spot.channels, "canary:never-created"])
+        await driver.remove_heartbeats(sender, before_wall, [*spot.channels, "canary:never-created"])
         assert (await driver.stored(sender, old + kept)).ids == {one.id for one in kept}
         assert not (await check.stored(sender, checked)).ids

@@ -103,7 +103,7 @@ def _description(reader: StepReader) -> Description:
         logout=logout,
     )
     description = with_receive(reader, description)
-    if description.deletes_by_id and shard.has("keep_heartbeats"):
+    if description.deletes_by_id:
         description = replace(description, deletion=events["delete"].arrives)
     report_conflicts(shard, description)
     return _with_limits(description, shard.section("limits"))
