@@ -4,7 +4,7 @@ For `canary config`, `canary init` and a reload.
 """
 
 import errno
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import cast
 from urllib.parse import urlsplit
@@ -96,15 +96,18 @@ async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> N
                 nursery.start_soon(check, shard)
 
 
-async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -> Mapping[str, DriverError]:
+async def try_shard(
+    plan: Plan, shard: str, network: Network, within_s: float, on_node: Callable[[str], None] = lambda _: None
+) -> Mapping[str, DriverError]:
     """Create the users and channels of a shard, and open and close one session at each of its addresses.
 
     No heartbeat is sent. Returns the error of each address that failed. Raises UserError if the shard's proxy
-    or TLS files cannot be used. With `address_per_node`, one node that works is enough.
+    or TLS files cannot be used. With `address_per_node`, one node that works is enough. `on_node` gets the
+    node of each session.
     """
     settings = plan.config.shard(shard)
     if not settings.address_per_node:
-        return await _try_addresses(plan, shard, network, within_s)
+        return await _try_addresses(plan, shard, network, within_s, on_node)
     from canary.agent import listed_addresses
 
     url = settings.entries[0].url
@@ -116,7 +119,7 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
     for address in addresses[:NODES_TRIED]:
         token = PIN.set(Pin(urlsplit(url).hostname or "", address))
         try:
-            failures.append(await _try_addresses(plan, shard, network, within_s))
+            failures.append(await _try_addresses(plan, shard, network, within_s, on_node))
         finally:
             PIN.reset(token)
         if not failures[-1]:
@@ -125,7 +128,7 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
 
 
 async def _try_addresses(
-    plan: Plan, shard: str, network: Network, within_s: float
+    plan: Plan, shard: str, network: Network, within_s: float, on_node: Callable[[str], None]
 ) -> Mapping[str, DriverError]:
     config = plan.config
     canary_by_url = {canary.url: canary for canary in _canaries(plan, shard) if canary.member}
@@ -137,7 +140,8 @@ async def _try_addresses(
 
     async def attach(driver: Driver, canary: Canary) -> None:
         try:
-            async with driver.attach(canary):
+            async with driver.attach(canary) as session:
+                on_node(session.node)
                 del failed[canary.url]
         except* DriverError as errors:
             failed[canary.url] = cast(DriverError, innermost_errors(errors)[0])

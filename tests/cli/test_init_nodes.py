@@ -34,3 +34,8 @@ def test_only_what_is_certain_becomes_a_key(headers, cookies, keys, capsys):
     declared = {} if "node_from" in keys else {"unnamed_nodes": True}  # and never `min_nodes = 1`
     assert tomllib.loads("\n".join(node_lines(SHARD, answers, offline=True))) == keys | declared
     assert LONG not in capsys.readouterr().err
+
+
+def test_a_chat_whose_sessions_report_their_nodes_is_not_declared_unnamed(capsys):
+    assert node_lines(SHARD, ObservedAnswers(), offline=True, has_names=True) == []
+    assert "`min_nodes = 1`" in " ".join(capsys.readouterr().err.split())

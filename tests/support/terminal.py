@@ -29,6 +29,11 @@ class Terminal:
         """All text shown so far, without escape sequences and the echo of Ctrl-C."""
         return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]|\^C", "", bytes(self.seen).decode(errors="replace"))
 
+    def answer(self, question: str, answer: str, within_s: float = HANG_S) -> None:
+        """Wait until a question with these words is shown, and type the answer."""
+        wait_until(lambda: question in " ".join(self.text.split()), within_s)
+        os.write(self.master, f"{answer}\n".encode())
+
     def press_ctrl_c(self) -> None:
         os.write(self.master, b"\x03")
 

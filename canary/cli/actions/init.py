@@ -44,7 +44,7 @@ from canary.drivers.drafts import UnfinishedDraft
 from canary.drivers.network import Network, Sockets
 from canary.drivers.node_names import observing_answers
 from canary.drivers.plugins import Drivers
-from canary.events import Canary, Event
+from canary.events import UNKNOWN, Attached, Canary, Event
 from canary.judge.spotcheck import Health
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import Plan, make_plan, spot_check
@@ -90,7 +90,7 @@ def init(
                     with exit_on_error():
                         raise failure
             with observing_answers() as answers:
-                chat, config = _tried(chat, path.parent, offline, functions)
+                chat, config, nodes = _tried(chat, path.parent, offline, functions)
             break
         except SystemExit as end:
             if end.code != 130 and _keeps_unfinished(chat, has_findings=chat.draft != example):
@@ -109,7 +109,7 @@ def init(
     choice = _chosen(config, path, functions, may_try=not offline and not _is_template(chat))
     lines = [*_heartbeat_lines(config.shards[0]), *choice.lines()]
     lines += _browser_lines(chat, path.parent, offline)
-    lines += node_lines(config.shards[0], answers, offline)
+    lines += node_lines(config.shards[0], answers, offline, has_names=bool(nodes - {UNKNOWN}))
     chat = replace(chat, collector=otlp or ask_for_collector(offline))
     chat = ask_for_destination(chat, path)
     text = fitted_text(chat, lines, path.parent, calls)
@@ -155,12 +155,15 @@ def _recognised(chat: Chat, offline: bool) -> Chat:
     return chat
 
 
-def _tried(chat: Chat, folder: Path, offline: bool, functions: Sequence[str]) -> tuple[Chat, Config]:
-    """Return `chat` with the driver's default settings added, and its configuration with these functions.
+def _tried(
+    chat: Chat, folder: Path, offline: bool, functions: Sequence[str]
+) -> tuple[Chat, Config, set[str]]:
+    """Return `chat` with the driver's default settings, its configuration, and the nodes that were reached.
 
-    Paths in it are relative to `folder`. Unless `offline`, the connection is tried; if that fails, print the
-    reason and exit.
+    The configuration has these functions, and its paths are relative to `folder`. Unless `offline`, the
+    connection is tried; if that fails, print the reason and exit.
     """
+    nodes = set[str]()
     with exit_on_error():
         initial = {
             option.name: option.initial for option in capabilities(chat.driver).options if option.initial
@@ -170,10 +173,10 @@ def _tried(chat: Chat, folder: Path, offline: bool, functions: Sequence[str]) ->
         if not offline and not _is_template(chat):
             if chat.draft is None:
                 say(f"Connecting to {', '.join(config.shards[0].urls)} ...")
-                trio.run(partial(connect, config, Sockets()))
-            elif not _is_healthy(_check_plan(chat, folder)):
-                sys.exit(2)
-    return chat, config
+                nodes = trio.run(connect, config, Sockets())
+            else:
+                nodes = _require_healthy(_check_plan(chat, folder))
+    return chat, config, nodes
 
 
 def _chosen(config: Config, path: Path, given: Sequence[str], may_try: bool) -> Choice:
@@ -266,26 +269,29 @@ def _further_keys(plan: Plan) -> Sequence[DraftKey]:
     return keys
 
 
-def _is_healthy(plan: Plan) -> bool:
-    """Run a spot check, and print its diagnosis."""
+def _require_healthy(plan: Plan) -> set[str]:
+    """Run a spot check, print its diagnosis, and return the nodes of its sessions. Exit unless healthy."""
     say("Login and subscription work. Sending heartbeats ...")
     check, events = SpotCheck(plan, "canary check"), list[Event]()
     with detailed_errors():
         summary = check.summary(events, trio.run(check.send, events, None, say), None)
     say(diagnosis_text(summary))
-    return summary.health is Health.HEALTHY
+    if summary.health is not Health.HEALTHY:
+        sys.exit(2)
+    return {event.node for event in events if isinstance(event, Attached)}
 
 
-async def connect(config: Config, network: Network) -> None:
+async def connect(config: Config, network: Network) -> set[str]:
     """Create the users and channels of `canary check`, and open and close a session at each address.
 
-    Raises DriverError if the chat refuses or does not answer, and ConfigError if the configuration would
-    exceed one of its limits.
+    Returns the nodes of these sessions. Raises DriverError if the chat refuses or does not answer, and
+    ConfigError if the configuration would exceed one of its limits.
     """
-    plan = make_plan(spot_check(config), Random())
-    failed = await try_shard(plan, plan.config.shards[0].name, network, CONNECT_S)
+    plan, nodes = make_plan(spot_check(config), Random()), set[str]()
+    failed = await try_shard(plan, plan.config.shards[0].name, network, CONNECT_S, nodes.add)
     if failed:
         raise next(iter(failed.values()))
+    return nodes
 
 
 # --- files --------------------------------------------------------------------------------------------------

@@ -35,10 +35,10 @@ MANUAL = "docs/howto/one-address.md"
 QUESTION = "How many nodes are behind this address, at least? (Enter if you do not know)"
 
 
-def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool) -> list[str]:
+def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool, has_names: bool = False) -> list[str]:
     """Return lines for the shard's table, and print what they rest on. Asks only on a terminal.
 
-    `answers` are those of the test connection.
+    `answers` are those of the test connection. `has_names` is True if its sessions have reported their nodes.
     """
     entry = shard.entries[0]
     if entry.node or shard.address_per_node:
@@ -52,14 +52,15 @@ def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool) -> list[st
             "# Remove this line if the addresses of the name in `url` are those of a load balancer.",
             "address_per_node = true",
         ]
-    lines, has_names = list(_cookie_lines(answers)), shard.node_from is not None
-    if not has_names:
-        place, has_names = _place_of_names(answers)
-        if has_names:
+    lines = list(_cookie_lines(answers))
+    if shard.node_from is None:
+        place, is_certain = _place_of_names(answers)
+        if is_certain:
             lines.append(f"node_from = {toml_value(place)}")
-        else:
+        elif not has_names:
             lines.append(f"# node_from = {toml_value(place)}  # lets alerts name a node; see {MANUAL}")
-    return [*lines, *_declaration_lines(shard, has_names)]
+        has_names |= is_certain
+    return [*lines, *_declaration_lines(shard, has_names or shard.node_from is not None)]
 
 
 def _sticky_cookies(answers: ObservedAnswers) -> list[str]:
