@@ -283,9 +283,8 @@ def chat(cluster: Cluster) -> list[str]:
 
 def test_three_commands_lead_to_a_verdict(cluster, chat, tmp_path):
     """The first command is `pip install`."""
-    done = invoke(
-        "init", *chat, "--secret-file", cluster.ready["secret_file"], cwd=tmp_path, secret=cluster.secret
-    )
+    options = "--secret-file", cluster.ready["secret_file"], "--set", "min_nodes=1"
+    done = invoke("init", *chat, *options, cwd=tmp_path, secret=cluster.secret)
     assert done.code == 0, done.stderr
     assert "\n  canary check" in done.stdout
     assert done.stdout.splitlines()[-1].startswith("No alert destination is set yet")
