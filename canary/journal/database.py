@@ -390,6 +390,18 @@ def errors_of_writing(path: Path) -> Iterator[None]:
         raise JournalUnwritable(getattr(error, "strerror", None) or str(error)) from error
 
 
+def remedy_for(error: JournalUnwritable) -> str:
+    """Return what a person can do about a write that was refused."""
+    cause = error.__cause__
+    code = _code(cause) & 0xFF if isinstance(cause, Exception) else 0
+    if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+        return "end the program that holds its lock, such as `sqlite3` or a backup, and try again"
+    is_denied = code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN) or type(cause) is PermissionError
+    if is_denied and os.geteuid() != 0:
+        return "use the account of the agent, or root"
+    return "check that its disk has room and can be written"
+
+
 def is_damage(error: Exception) -> bool:
     """Return True if this SQLite error means that the file is damaged.
 

@@ -4,7 +4,9 @@ mistakes.
 
 import re
 import shlex
+import sqlite3
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -120,6 +122,15 @@ def test_maintenance_cannot_be_started_in_a_journal_without_an_agent_of_this_ver
     done = on(tmp_path, "start", "1h", *WHY)
     assert done.code == 2
     assert "this journal does not list its shards yet" in done.stderr
+
+
+@pytest.mark.slow
+def test_the_remedy_for_a_locked_journal_is_to_end_the_lock(place):
+    with closing(sqlite3.connect(place / "canary.sqlite", isolation_level=None)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        done = on(place, "start", "1h", *WHY)
+    assert done.code == 2
+    assert "database is locked; end the program that holds its lock" in done.stderr
 
 
 @pytest.mark.slow

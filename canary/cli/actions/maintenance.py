@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from canary.cli.console import exit_on_error, exit_with, print_json, say
 from canary.events import MaintenanceChanged, MaintenanceWindow
-from canary.journal import Follower, JournalUnwritable, follow
+from canary.journal import Follower, JournalDamaged, JournalUnwritable, follow
+from canary.journal.database import remedy_for
 from canary.journal.maintenance import (
     DURATION_MAX_S,
     SHARING,
@@ -129,7 +130,9 @@ def open_for_writing(journal: Path) -> Iterator[Follower]:
         try:
             yield follower
         except JournalUnwritable as error:
-            exit_with(f"cannot write the journal {journal}: {error}; use the account of the agent, or root")
+            if isinstance(error, JournalDamaged):  # its text has the remedy
+                raise
+            exit_with(f"cannot write the journal {journal}: {error}; {remedy_for(error)}")
 
 
 def _check_shards(follower: Follower, journal: Path, shards: Iterable[str]) -> None:
