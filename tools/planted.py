@@ -198,8 +198,8 @@ BUGS = (
     Bug(
         "events discarded while the disk was full are not counted",
         "journal/thread",
-        "                self._waiting.popleft()\n                self._lost += 1\n",
-        "                self._waiting.popleft()\n",
+        "                self._remove_oldest()\n                self._lost += 1\n",
+        "                self._remove_oldest()\n",
     ),
     Bug(
         "an agent ends an alert in Alertmanager that another agent keeps open",

@@ -27,6 +27,7 @@ from canary.events import (
     Verdict,
 )
 from canary.journal.database import JournalUnwritable
+from canary.journal.resuming.unwritten import ALERTING
 from canary.journal.rows import TRANSITIONS
 from canary.journal.writer import Journal
 from canary.judge.batches import Completed
@@ -70,6 +71,11 @@ SUM_EVERY_S = 0.2
 
 RETRY_S = 1.0
 """Pause between attempts while the disk refuses."""
+
+RESERVE_AFTER_S = 0.1
+"""An event that causes an alert goes to the reserve if it is not written after this time.
+
+The thread cannot do that, because it waits for seconds while another program has locked the journal."""
 
 LAST_ATTEMPTS_S = 5.0
 """How long the end of a run waits for a disk that refuses."""
@@ -125,6 +131,7 @@ async def write_journal(
     writer = _WriterThread(journal, say, keep_s, bytes_max, limits)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)
+        nursery.start_soon(keep_running, PART, writer.keep_reserving)
         try:
             yield writer.handlers()
         finally:
@@ -134,7 +141,7 @@ async def write_journal(
 class _WriterThread:
     """A thread that writes events to the journal.
 
-    Other threads may call only `close` and the functions of `handlers`.
+    The event loop may call only its public methods and the functions of `handlers`.
     """
 
     # A thread is cheaper than a task that passes batches to a worker thread: waking it costs the event loop 5
@@ -155,7 +162,7 @@ class _WriterThread:
         # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
         self._thread = trio.CapacityLimiter(1)
         self._restarting = trio.CancelScope(shield=True)
-        self._is_done = False
+        self._is_done = self._has_ended = False
         self._bugs_in_a_row = 0
         """How often the first events of the backlog have caused a bug."""
         self._keep_s, self._bytes_max, self._limits = keep_s, bytes_max, limits
@@ -175,6 +182,10 @@ class _WriterThread:
         self._log_again_at = 0.0
         self._write_at = monotonic() + self._limits.write_every_s
         self._waiting: deque[Event | Completed] = deque()
+        self._alerts: deque[Event] = deque()
+        """The events in `_queue` and `_waiting` that cause alerts."""
+        self._new_alert = trio.Event()
+        self._reserving = trio.CancelScope()
         self._lost = 0
         self._since_pruned = PRUNE_EVERY
         self._newest_at: float | None = None
@@ -184,6 +195,7 @@ class _WriterThread:
     def handlers(self) -> EventHandlers:
         """Return the functions that pass events to this thread, by type of event."""
         handlers: dict[type[Any], Callable[[Any], None]] = dict.fromkeys(KEPT, self._put_urgent)
+        handlers |= dict.fromkeys(ALERTING, self._put_alert)
         handlers |= dict.fromkeys((Sent, SentElsewhere), self._put_sent)
         handlers |= dict.fromkeys((Completed, FailedElsewhere, Probed, Attempted), self._queue.append)
         handlers[SlowArrival] = self._queue.append  # it has no row, and marks that of its heartbeat
@@ -211,6 +223,22 @@ class _WriterThread:
         self._urgent.set()
         self._bell.put(None)
 
+    def _put_alert(self, event: Event) -> None:
+        self._alerts.append(event)
+        self._new_alert.set()
+        self._put_urgent(event)
+
+    async def keep_reserving(self) -> None:
+        """Copy the events of alerts to the reserve while the thread has not written them, until it ends."""
+        thread = trio.CapacityLimiter(1)
+        with trio.CancelScope() as self._reserving:
+            while not self._has_ended:
+                await self._new_alert.wait()
+                self._new_alert = trio.Event()
+                await trio.sleep(RESERVE_AFTER_S)
+                if self._alerts:
+                    await trio.to_thread.run_sync(self._journal.reserve, self._alerts, limiter=thread)
+
     def close(self) -> None:
         """End the thread after it has written all events."""
         self._closed = True
@@ -231,6 +259,8 @@ class _WriterThread:
                 if not self._is_done:
                     with isolated(PART):
                         await self._run_thread()
+        self._has_ended = True
+        self._reserving.cancel()
         if missing := len(self._queue) + len(self._waiting) + self._lost:
             self._say_in_loop(f"the journal is not complete: {missing} events were not written")
 
@@ -306,13 +336,17 @@ class _WriterThread:
         taken = [self._queue.popleft() for _ in range(len(self._queue))]
         for event in taken:
             if len(self._waiting) == self._limits.backlog_max:
-                self._waiting.popleft()
+                self._remove_oldest()
                 self._lost += 1
             self._waiting.append(event)
         if taken:
             self._since_pruned += len(taken)
             self._newest_at = taken[-1].at
         return taken
+
+    def _remove_oldest(self) -> None:
+        if type(self._waiting.popleft()) in ALERTING:
+            self._alerts.popleft()
 
     def _write(self) -> None:
         # Oldest first. If the disk refuses, the backlog stays.
@@ -338,7 +372,7 @@ class _WriterThread:
             if self._refused:
                 self._say("the journal is written again")
             self._refused = False
-        self._journal.reserve(self._waiting)
+        self._journal.reserve(self._alerts)
         for report in self._journal.take_reports():
             self._say(report)
         for part, bug in self._journal.take_bugs():
@@ -358,7 +392,7 @@ class _WriterThread:
             return
         self._lost = self._bugs_in_a_row = 0
         for _ in batch:
-            self._waiting.popleft()
+            self._remove_oldest()
 
     def _write_singly(self, batch: list[Event | Completed]) -> None:
         """Write the first events of the backlog one by one, and count those as lost that cause a bug.
@@ -374,6 +408,6 @@ class _WriterThread:
                 self._journal.maintain()  # if this raises too, the event is not the cause, and it stays
                 self._record_bug(PART, bug)
                 self._lost += 1
-            self._waiting.popleft()
+            self._remove_oldest()
         self._journal.append([], self._lost)
         self._lost = 0

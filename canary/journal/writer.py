@@ -4,10 +4,10 @@ All methods block. `canary/journal/thread.py` calls them from a thread of its ow
 """
 
 import sqlite3
+import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from itertools import chain
 from math import inf
 from operator import attrgetter
 from pathlib import Path
@@ -128,6 +128,7 @@ class Journal(Follower):
         """Table -> position of the last row that was written."""
         self._replace_again_at = 0.0
         self._unwritten = UnwrittenEvents(database.path, wall_offset_s)
+        self._reserving = threading.Lock()
         self._postponed: list[Event] = [*self._unwritten.read()]
         self._log = database.sent_log
         with suppress(JournalUnwritable):
@@ -305,9 +306,10 @@ class Journal(Follower):
         """Let the next run know of the alerts among the events that are not written.
 
         These are the postponed ones, and those `waiting`.
-        Call this after each attempt to write.
+        Call this after each attempt to write. Any thread may call it, also while another changes `waiting`.
         """
-        self._unwritten.replace(chain(self._postponed, waiting))
+        with self._reserving:
+            self._unwritten.replace([*self._postponed, *waiting])
 
     def _append(self, events: Sequence[Event | Completed], lost: int) -> None:
         # All rows are encoded before the transaction begins, and each table is written in one call. That

@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from canary.journal import follow, write_journal
 from canary.journal.file import FileIntervals
+from canary.journal.resuming.reserve import allocate_reserve
+from canary.journal.resuming.unwritten import UnwrittenEvents
 from canary.journal.sentlog import SentLog
 from canary.journal.thread import BACKLOG_MAX, PRUNE_EVERY, WriterLimits
 from tests.journal.journals import KEPT, damage, full_disk, killed, opened, selected, unexpected, until
@@ -203,3 +205,23 @@ async def test_a_journal_that_is_lost_while_the_agent_runs_is_reported_once_and_
     with follow(path) as follower:
         assert follower.incidents() == [incident()]
         assert follower.last().heartbeat.seq == 2
+
+
+@pytest.mark.slow
+async def test_an_alert_is_kept_for_the_next_run_while_the_thread_waits_for_a_locked_journal(path):
+    def reserved() -> list[object]:
+        return [*UnwrittenEvents(path, 0.0).read()]
+
+    said, limits = [], WriterLimits(retry_s=3.0)
+    allocate_reserve(path)
+    with opened(path) as journal, closing(sqlite3.connect(path, isolation_level=None)) as other:
+        async with write_journal(journal, said.append, *KEPT, limits=limits) as put:
+            other.execute("BEGIN IMMEDIATE")
+            put(alarm())
+            await until(lambda: said)
+            put(incident_changed())
+            with trio.move_on_after(limits.retry_s / 2):
+                await until(reserved)
+            kept = reserved()
+            other.execute("ROLLBACK")
+        assert (len(kept), len(journal.incidents()), reserved()) == (1, 1, [])

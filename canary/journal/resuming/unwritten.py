@@ -12,6 +12,9 @@ from canary.events import Blind, ClockWrong, IncidentChanged
 from canary.journal.resuming.reserve import ReserveSlot, Slot
 from canary.journal.rows import Transition, transition_on_wall
 
+ALERTING = (IncidentChanged, Blind, ClockWrong)
+"""The events that cause alerts."""
+
 
 class _LastEvents(msgspec.Struct):
     """The last event of each subject of an alert, with Unix times."""
@@ -47,7 +50,7 @@ class UnwrittenEvents:
         """
         last = _LastEvents()
         for event in unwritten:
-            if not isinstance(event, (IncidentChanged, Blind, ClockWrong)):
+            if not isinstance(event, ALERTING):
                 continue
             match transition_on_wall(event, self._offset_s):
                 case IncidentChanged() as changed:
