@@ -37,7 +37,7 @@ from canary.journal import Journal, open_journal, write_journal
 from canary.journal.maintenance import MaintenanceReporter, agent_notes
 from canary.journal.resuming.baseline import keeping_baseline
 from canary.journal.resuming.fleet import keeping_memory
-from canary.journal.resuming.own_faults import OwnFaults
+from canary.journal.resuming.refused_start import RefusedStart
 from canary.journal.resuming.takeover import ClockCorrection, Takeover, take_over
 from canary.journal.sums.probes import periods_note
 from canary.journal.write_ahead import writing_ahead
@@ -178,7 +178,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
         watch = watch_of(
             agent.plan, agent.wall_offset_s, _incident_id, carried, supervisor.record, takeover.memory
         )
-        await _continue_learning(stack, agent, watch, takeover)
+        await _continue_judging(stack, agent, watch, takeover)
         trace_view = await stack.enter_async_context(_trace_view(agent))
         link = await stack.enter_async_context(_fleet_link(agent, carried))
         notifiers = await _notifiers(stack, agent, trace_view, link)
@@ -203,12 +203,13 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             say=agent.say,
             sources=_sources(agent, takeover),
             clock_corrected=agent.clock_corrected,
+            wrong_clock=takeover.wrong_clock,
             keeps_sessions=agent.scheduled is not None and agent.scheduled.keeps_sessions(agent.plan),
             gap_s=inf if agent.scheduled is None else agent.scheduled.gap_s or USUAL_GAP_S,
             before_send=None if journal is None else stack.enter_context(writing_ahead(journal)),
         )
         stack.enter_context(frozen_heap())
-        ending = await _watch(agent, fleet, OwnFaults(takeover.own_faults, fleet.outputs))
+        ending = await _watch(agent, fleet, RefusedStart(takeover.blind, fleet.outputs))
         if agent.listen:
             await link.let_peers_read()
     if isinstance(ending, ExceptionGroup):
@@ -232,21 +233,18 @@ def _within_open_files(plan: Plan, say: Callable[[str], None]) -> Plan:
 
 
 async def _watch(
-    agent: Agent, fleet: Fleet, own_faults: OwnFaults
+    agent: Agent, fleet: Fleet, refused_start: RefusedStart
 ) -> dict[CanaryName, str] | ExceptionGroup[Exception]:
     """Run the fleet. Return a refusal that alerts, because raising it would cancel its alerts."""
     try:
-        troubles = await run_fleet(replace(fleet, outputs=[*fleet.outputs, own_faults.handlers]))
+        return await run_fleet(replace(fleet, outputs=[*fleet.outputs, refused_start.handlers]))
     except ExceptionGroup as group:
         errors = innermost_errors(group)
         is_refusal = all(isinstance(error, Unauthorized | WrongProtocol) for error in errors)
         if not (is_refusal and agent.is_unattended and agent.plan.config.alerts.destinations):
             raise
-        own_faults.report_refused_start(str(errors[0]), trio.current_time())
+        refused_start.report(str(errors[0]), trio.current_time())
         return group
-    if agent.scheduled is not None and trio.current_time() >= agent.scheduled.ends_at:
-        own_faults.end_unseen(trio.current_time())
-    return troubles
 
 
 async def _export_traces(stack: AsyncExitStack, agent: Agent) -> None:
@@ -311,8 +309,10 @@ def _is_alone(plan: Plan) -> bool:
     )
 
 
-async def _continue_learning(stack: AsyncExitStack, agent: Agent, watch: Watch, takeover: Takeover) -> None:
+async def _continue_judging(stack: AsyncExitStack, agent: Agent, watch: Watch, takeover: Takeover) -> None:
     watch.resume(takeover.baseline, trio.current_time())
+    if takeover.blind is not None and not takeover.blind.is_start_refused:
+        watch.resume_blind(takeover.blind, trio.current_time())
     if agent.journal is not None:
         keeping = keeping_baseline(agent.journal, takeover.baseline, watch.baseline, agent.say)
         await stack.enter_async_context(keeping)

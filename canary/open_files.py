@@ -19,7 +19,7 @@ import trio
 from canary.errors import UserError
 
 WANTED = 65_536
-"""Far more than an agent needs. A child process inherits the limit, and may close each descriptor up to it."""
+"""More than an agent needs. A child process inherits the limit, and may close each descriptor up to it."""
 
 MACOS_MAX = 10_240
 """macOS reports no hard limit, and may refuse more than this (OPEN_MAX)."""
@@ -84,7 +84,7 @@ def as_test_client() -> Iterator[None]:
 
 
 class _SocketFactory(trio.abc.SocketFactory):
-    """Installs itself for this run of trio. A factory that the program had installed still makes the sockets."""
+    """Installs itself for this run of trio. A factory that the program had installed takes precedence."""
 
     def __init__(self) -> None:
         self._earlier = trio.socket.set_custom_socket_factory(self)

@@ -421,8 +421,7 @@ def test_heartbeats_of_a_run_whose_clock_was_ahead_are_settled_now_and_not_in_an
 
 
 @pytest.mark.parametrize("fault", [Blind, ClockWrong])
-def test_a_fault_of_an_agent_that_ended_with_it_is_over_when_it_starts_again(tmp_path, fault):
-    """Otherwise the alert about it would never end."""
+def test_a_fault_of_an_agent_outlasts_a_run_that_is_too_short_to_show_its_end(tmp_path, fault):
     journal = tmp_path / "journal.sqlite"
 
     async def main(network: MemoryNetwork) -> None:
@@ -435,11 +434,8 @@ def test_a_fault_of_an_agent_that_ended_with_it_is_over_when_it_starts_again(tmp
     in_virtual_time(one_shard(), main)
     with follow(journal) as follower:
         told = [row.event for row in follower.transitions_after(0, 1000, [fault])]
-    assert [(event.over, event.reason) for event in told] == [
-        (False, "no network"),
-        (True, "the agent was started again"),
-    ]
-    assert told[0].since_at == pytest.approx(told[1].since_at, abs=0.001)
+    assert [(event.over, event.reason) for event in told] == [(False, "no network")] * 3
+    assert told[0].since_at == pytest.approx(told[-1].since_at, abs=0.001)
 
 
 def test_a_restarted_agent_reports_again_the_last_hundred_that_failed_in_the_last_minute(

@@ -69,7 +69,7 @@ class SystemdNotifier:
     def follow(self, period_s: float, is_sending: bool = True) -> EventHandlers:
         """Begin to report the state of an agent, and return the handlers for its events.
 
-        READY=1 is sent once the agent can judge. If it sends no heartbeat for much longer than `period_s`,
+        READY=1 is sent with the first heartbeat. If it sends no heartbeat for much longer than `period_s`,
         WATCHDOG=1 stops and systemd restarts it. `is_sending` is False for an agent that only receives the
         heartbeats of other agents.
         """
@@ -112,8 +112,9 @@ class SystemdNotifier:
             return []
         lines = []
         is_healthy, _ = self._health.healthy(now)
-        is_ready, why = self._health.ready(now)
-        if self._is_ready_due and is_ready:
+        _, why = self._health.ready(now)
+        # A blind agent has started too. Its alarm outlasts a restart, for which `systemctl` would wait.
+        if self._is_ready_due and is_healthy and self._health.has_begun:
             self._is_ready_due = False
             lines.append("READY=1")
         elif self._is_ready_due and is_healthy:

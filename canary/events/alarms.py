@@ -267,7 +267,8 @@ class Blind(Struct, frozen=True, gc=False):
     """The event that a fault of the agent itself, such as too little CPU, keeps it from testing the chat.
 
     The fault may prevent only some of the tests. An operator must look at the agent. When the agent can test
-    again, the event is repeated with `over` set to True.
+    again, the event is repeated with `over` set to True. Before that, it is repeated after a restart, and if
+    `silent_shards` grows.
     """
 
     at: float
@@ -280,6 +281,8 @@ class Blind(Struct, frozen=True, gc=False):
     """
     is_start_refused: bool = False
     """True if the agent has ended at its start, because the chat refuses it and has never accepted it."""
+    silent_shards: tuple[str, ...] = ()
+    """The shards on which heartbeats have stopped arriving during the fault. The chat may be down there."""
 
 
 class ClockWrong(Struct, frozen=True, gc=False):

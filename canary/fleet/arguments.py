@@ -16,7 +16,7 @@ import trio
 
 from canary.drivers import Driver
 from canary.drivers.network import Network
-from canary.events import Event, Heartbeat, HeartbeatId, Sent
+from canary.events import ClockWrong, Event, Heartbeat, HeartbeatId, Sent
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.bugs import print_to_stderr
 from canary.fleet.dispatch import Output
@@ -68,6 +68,8 @@ class Fleet:
     """
     clock_corrected: Callable[[float], None] | None = None
     """Called each second after the wall clock has been corrected, with the error of `wall_offset_s`."""
+    wrong_clock: ClockWrong | None = None
+    """The alarm about the clock that the run before has left open."""
     essential_outputs: Sequence[Output] = ()
     """Further outputs, which compute the result of the run.
 

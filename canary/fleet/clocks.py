@@ -167,6 +167,7 @@ class MachineClock:
         regions: the region of each remote sender.
         corrected: gets `step_s` every second once the clock has been set by seconds, and no chat server
             contradicts the new time. `canary run` then starts the agent again with that time.
+        carried: as for `ClockCheck`.
     """
 
     def __init__(
@@ -176,6 +177,7 @@ class MachineClock:
         alarm_after_s: float = inf,
         regions: Mapping[CanaryName, str] = {},
         corrected: Callable[[float], None] | None = None,
+        carried: ClockWrong | None = None,
     ) -> None:
         self._network = network
         self._offset_s = wall_offset_s
@@ -184,7 +186,7 @@ class MachineClock:
         self._read_at = -inf
         self._error_s: float | None = None
         self.machine = machine_id() if self._is_real else getattr(network, "machine", SIMULATED)
-        self._check = ClockCheck(alarm_after_s, self.machine, regions)
+        self._check = ClockCheck(alarm_after_s, self.machine, regions, carried)
         self._checked_at = -inf
         self._dates: ServerDates = getattr(network, "dates", None) or ServerDates()
         self._server_offsets_s: dict[str, float] = {}

@@ -184,7 +184,7 @@ class JudgeTask:
                 self._observe(facts)
             self._overload.note_stall(now)
             self._observe([stalled])
-        overloaded = self._overload.take_report(now)
+        overloaded = self._overload.take_report(now, self.check.lacks_cpu)
         if overloaded is not None:
             self._observe([overloaded])
         if self._machine_clock is not None:

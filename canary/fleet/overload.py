@@ -10,7 +10,7 @@ There are three signs:
 from collections.abc import Iterable
 
 from canary.drivers.net.reactor import unread_since
-from canary.events import OVERLOADED, Attached, CanaryName, Fact, Received, StallCause, Stalled, Stamp
+from canary.events import NO_CPU, OVERLOADED, Attached, CanaryName, Fact, Received, StallCause, Stalled, Stamp
 from canary.fleet.fact_queue import FactQueue
 
 BEHIND_S = 1.0
@@ -67,7 +67,7 @@ class OverloadCheck:
             if fact.stamp is not Stamp.USER and fact.at > waited_from:
                 self._behind_since = self._behind_since or fact.at
 
-    def take_report(self, now: float) -> Stalled | None:
+    def take_report(self, now: float, lacks_cpu: bool) -> Stalled | None:
         """Return the overload since the last report. None if there was none, or no report is due yet."""
         # If the agent never catches up with its sockets, heartbeats wait in the server's buffers. Their times
         # of arrival do not show that wait, so it is checked here.
@@ -81,4 +81,4 @@ class OverloadCheck:
             return None
         self._behind_since = self._facts.discarded_at = None
         self._reported_at = now
-        return Stalled(now, now - min(onsets), OVERLOADED, StallCause.OVERLOAD)
+        return Stalled(now, now - min(onsets), NO_CPU if lacks_cpu else OVERLOADED, StallCause.OVERLOAD)

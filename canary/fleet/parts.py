@@ -65,7 +65,9 @@ class SharedParts:
 def _machine_clock(fleet: Fleet) -> MachineClock:
     regions = {canary.name: canary.region for canary in fleet.plan.remote_senders}
     alarm_after_s = fleet.plan.config.agent.void_alarm_s
-    return MachineClock(fleet.network, fleet.wall_offset_s, alarm_after_s, regions, fleet.clock_corrected)
+    return MachineClock(
+        fleet.network, fleet.wall_offset_s, alarm_after_s, regions, fleet.clock_corrected, fleet.wrong_clock
+    )
 
 
 def clients_of(fleet: Fleet, shared: SharedParts, following: Following) -> list[Client]:

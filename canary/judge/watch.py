@@ -36,6 +36,7 @@ from canary.events import (
     Alive,
     Aspect,
     Attached,
+    Blind,
     Canary,
     CanaryName,
     Detached,
@@ -70,6 +71,7 @@ from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.crashes import Crashes
 from canary.judge.detector.baseline import Baseline
 from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.maintenance import CurrentMaintenance
 from canary.judge.incident.owner import Owner
 from canary.judge.incident_ids import NewId
 from canary.judge.ledger import UNKNOWN_ERROR_S, Ledger
@@ -161,7 +163,11 @@ class Watch:
 
         # A stall of the agent spoils the heartbeats of a whole deadline, and maybe the only ones of a period.
         spoilt_s = max(slowest.deadline_s, period_s)
-        self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s, slowest.deadline_s)
+        own_shard_of = {canary.name: canary.shard for canary in canaries}
+        self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s, slowest.deadline_s, own_shard_of)
+        # With `peers`, a dead agent has an alert of its own.
+        self._idle_reasons = {} if is_brief or config.agent.peers else _idle_reasons(remote_senders)
+        self._maintenance = CurrentMaintenance()
         self._meter = AvailabilityMeter(DeliveryPlan.of(config, planned, remote_senders))
         self._urls = {str(canary.name): canary.url for canary in (*planned, *remote_senders)}
         self._resumed: list[Finding | Batch] = []
@@ -239,6 +245,10 @@ class Watch:
             shards[name] = replace(shard, routes=kept)
         self._resumed += self._detector.resume(shards, now)
 
+    def resume_blind(self, alarm: Blind, now: float) -> None:
+        """Continue the alarm of an earlier run, until tests show that this one can judge."""
+        self._resumed += self._blind.resume(alarm, now)
+
     def close_remote(self) -> None:
         """Stop expecting heartbeats of other agents at the end of a run, so that `unsettled` can be 0."""
         self._remote.close()
@@ -267,10 +277,8 @@ class Watch:
             for fact in facts:
                 findings += self._take_remote(self._remote.observe(fact))
         findings += self._pass_to_pager(self._ledger.observe_all(facts))
-        if self._blind.awaits_success:
-            for fact in facts:
-                if type(fact) is Acked:
-                    findings += self._blind.observe_attempt(fact)
+        if self._blind.is_attentive:
+            findings += self._blind.observe_frequent(facts)
         return self._pass_to_meter(findings)
 
     def _observe_rare(self, fact: Fact) -> list[Finding | Batch]:
@@ -313,6 +321,7 @@ class Watch:
             self._owner.paths.observe(fact)
         elif isinstance(fact, MaintenanceChanged):
             self._owner.observe(fact)
+            self._maintenance.observe(fact)
         return ()
 
     def _update_routes(self, fact: Attached | Withdrawn) -> None:
@@ -331,7 +340,8 @@ class Watch:
         findings += self._resumed
         self._resumed = []
         findings += self._pass_to_pager(self._ledger.advance_all(now))
-        self._excuse_missing_results(now)
+        findings += self._follow_idle_shards(now) if self._remote.is_needed else ()
+        self._excuse_disabled_canaries()
         findings += self._pager.follow(self._users.release(now))
         findings += self._users.advance(now)
         while self._owner.replaced:  # failures of heartbeats that failing accounts now explain
@@ -362,12 +372,18 @@ class Watch:
         findings += map(self._text_rows.added_to, self._owner.advance(now))
         return findings
 
-    def _excuse_missing_results(self, now: float) -> None:
-        """Prevent the alarm `unmeasured` where no agent sends, and where this agent is at fault."""
-        if self._remote.is_needed:
-            for shard in self._remote.idle_shards(now):
-                if shard not in self._shards_with_own_sender:
-                    self._detector.restart_measurement(shard)
+    def _follow_idle_shards(self, now: float) -> list[Blind]:
+        """Count the time in which no agent sends on a shard as blindness, and not as `unmeasured`."""
+        idle = [shard for shard in self._remote.idle_shards(now) if shard not in self._shards_with_own_sender]
+        for shard in idle:
+            self._detector.restart_measurement(shard)
+        if not self._idle_reasons or self._owner.is_ending:
+            return []
+        explained = {one for one in idle if self._pager.paging.get(one) or self._maintenance.covers(one)}
+        return self._blind.observe_idle({one: self._idle_reasons[one] for one in idle}, explained, now)
+
+    def _excuse_disabled_canaries(self) -> None:
+        """Prevent the alarm `unmeasured` where this agent is at fault."""
         for canary in self._blind.disabled:
             if canary in self._shard_of:
                 self._detector.restart_measurement(self._shard_of[canary])
@@ -493,6 +509,17 @@ def _has_destination_for_subset(config: Config, shards: Sequence[str]) -> bool:
 def _is_of_heartbeats(failure: FailureRecord) -> bool:
     """Return False for the failure of a probed function or of single accounts, and for a node's ticket."""
     return failure.function == TEXT and not (failure.users or failure.node_ticket)
+
+
+def _idle_reasons(remote_senders: Iterable[Canary]) -> dict[str, str]:
+    """Return for each shard why it cannot be judged if none of its remote senders sends."""
+    regions: dict[str, set[str]] = {}
+    for sender in remote_senders:
+        regions.setdefault(sender.shard, set()).add(sender.region)
+    return {
+        shard: f"the agent in {' or '.join(sorted(names))} seems to send no test messages on {shard}"
+        for shard, names in regions.items()
+    }
 
 
 def _routes_by_shard(routes: Iterable[Route], shard_of: Mapping[CanaryName, str]) -> dict[str, list[Route]]:

@@ -60,6 +60,8 @@ class RunningAvailability:
         """By period."""
         self._sums: dict[str, Availability] = {}
         """The final counts of the whole run, by shard."""
+        self._judged_at: dict[str, float] = {}
+        """By shard, when the latest heartbeat was due that has counted for or against it."""
         self._last = Measured(-inf, 0.0, (), ())
         self._shorter_periods_s: dict[str, float] = {}
 
@@ -71,6 +73,9 @@ class RunningAvailability:
         for counted in (*event.final, *event.provisional):
             window = self._window(counted.group.shard)
             window.newest_at = max(window.newest_at, counted.due_at)
+            if counted.deliveries.due:
+                shard = counted.group.shard
+                self._judged_at[shard] = max(self._judged_at.get(shard, -inf), counted.due_at)
         for counted in event.final:
             self._window(counted.group.shard).final.append(counted)
         for window in self._windows.values():
@@ -99,6 +104,11 @@ class RunningAvailability:
     def _is_recent(self, counted: Counted, now: float) -> bool:
         window = self._window(counted.group.shard)
         return counted.due_at >= window.since_at and now <= self._last.at + window.length_s
+
+    def no_longer_watched(self, for_s: float) -> list[str]:
+        """Return the shards that had results, and then none for `for_s` seconds and two periods."""
+        since_at = self._last.at - for_s - 2 * self._last.period_s
+        return [shard for shard, at in self._judged_at.items() if at < since_at]
 
     def whole_run(self) -> dict[str, Availability]:
         """Return the availability of each shard since the first event."""

@@ -85,6 +85,13 @@ def test_a_run_that_ends_while_the_agent_cannot_measure_is_inconclusive():
     assert result.health is Health.HEALTHY
 
 
+def test_a_run_whose_results_have_ceased_long_before_its_end_is_inconclusive():
+    result = result_of(one_shard(), us_east=Availability(9))
+    result.handlers(Measured(1000.0, 1.0, (), ()))
+    assert result.health is Health.INCONCLUSIVE
+    assert result.text(HERE).endswith("; us-east not watched at the end; no incident")
+
+
 def test_a_run_warns_once_if_all_canaries_reach_one_node():
     warnings = []
     result = replace(result_of(one_shard(), us_east=Availability(9)), warn=warnings.append)

@@ -113,16 +113,11 @@ def test_the_watchdog_is_fed_while_heartbeats_are_on_schedule_and_no_longer(mana
     play(manager, story, WATCHDOG_S)
 
 
-def test_a_blind_agent_is_not_ready_but_is_not_restarted(manager):
+def test_a_blind_agent_ends_its_start_and_is_not_restarted(manager):
     async def story(rig):
         rig.observe(Blind(0.0, 0.0, "no\nroute", over=False))
         await rig.pass_time(WATCHDOG_S)
-        found = manager.take()
-        assert "READY=1" not in found
-        assert "WATCHDOG=1" in found
-        rig.observe(Blind(0.0, 0.0, "no route", over=True))
-        await rig.pass_time(2)
-        assert "READY=1" in manager.take()
+        assert {"READY=1", "WATCHDOG=1"} <= set(manager.take())
 
     play(manager, story, WATCHDOG_S)
 
@@ -168,7 +163,7 @@ def test_the_status_is_one_line(manager):
 
     play(manager, story)
     assert "STATUS=blind: no route READY=1" in manager.unread
-    assert "READY=1" not in manager.unread
+    assert manager.unread.count("READY=1") == 1
 
 
 @pytest.mark.parametrize(

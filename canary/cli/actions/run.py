@@ -228,8 +228,14 @@ class _RunResult:
         has_gap = any(map(forbids_green, self._gaps()))
         if self.open or has_gap or any(map(why_not_green, self.reached.values())):
             return Health.INCONCLUSIVE
-        is_doubtful = self.blind or self._doubtful_shards() or self._doubtful_functions(only_due=True)
+        if self.blind or self._no_longer_watched():
+            return Health.INCONCLUSIVE
+        is_doubtful = self._doubtful_shards() or self._doubtful_functions(only_due=True)
         return Health.INCONCLUSIVE if is_doubtful or self._lacks_a_round() else Health.HEALTHY
+
+    def _no_longer_watched(self) -> list[str]:
+        """Return the shards whose results have ceased, as when the only agent that sends there has died."""
+        return self.availability.no_longer_watched(self.plan.config.agent.void_alarm_s)
 
     def _lacks_a_round(self) -> bool:
         """Return True if the run has ended when only some senders of a shard had sent."""
@@ -264,6 +270,7 @@ class _RunResult:
         if len(self.plan.loads) > 1:
             for shard, share in self._doubtful_shards().items():
                 deliveries += f"; {shard} {'not watched' if share is None else share_text(share)}"
+        deliveries += "".join(f"; {shard} not watched at the end" for shard in self._no_longer_watched())
         shares = self._doubtful_functions()
         failed = [f"{name} {share_text(share)}" for name, share in shares.items() if share is not None]
         deliveries += "".join(f"; {text}" for text in failed[:NAMED_MAX])

@@ -34,7 +34,6 @@ from canary.events.fleet_memory import FleetMemory
 from canary.journal.availability import record_plan
 from canary.journal.maintenance import read_windows
 from canary.journal.resuming.notes import BASELINE_NOTE, FLEET_NOTE
-from canary.journal.resuming.own_faults import is_refused_start
 from canary.journal.resuming.retests import RetestPlanner
 from canary.journal.resuming.worked import WorkedRecord
 from canary.journal.rows import transition_on_wall
@@ -63,6 +62,7 @@ TRIAL_STEPS = 4
 """How often the judge of a trial is advanced until the resumed heartbeats are settled."""
 
 T = TypeVar("T")
+Fault = TypeVar("Fault", Blind, ClockWrong)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +92,9 @@ class Takeover:
     """True if an earlier run has connected to this chat, or has left an incident of it open."""
     baseline: Baseline = field(default_factory=Baseline)
     memory: FleetMemory = field(default_factory=FleetMemory)
-    own_faults: Sequence[Blind | ClockWrong] = ()
-    """Those that stay open until this run shows their end. Their times are on its clock."""
+    blind: Blind | None = None
+    """It stays open until this run shows its end, as does `wrong_clock`. Their times are on its clock."""
+    wrong_clock: ClockWrong | None = None
     outputs: Sequence[EventHandlers] = ()
     """They need the events of this run, to update `memory` for the next one."""
 
@@ -114,10 +115,6 @@ def take_over(
     reader = _TakeoverReader(journal, plan, now, correction, say)
     reader.attempt("the sums", reader.begin_run, None)
     incidents: Sequence[Incident] = reader.attempt("the open incidents", reader.incidents, ())
-    own_faults = [
-        reader.attempt("a fault of the agent itself", partial(reader.own_fault, kind, run is not None), None)
-        for kind in (Blind, ClockWrong)
-    ]
     memory = reader.attempt("the failing nodes and the users", reader.memory, FleetMemory())
     if run is not None:
         incidents = [replace(incident, spans_runs=True) for incident in incidents]
@@ -134,7 +131,8 @@ def take_over(
         worked_before=worked_before or bool(incidents),
         baseline=reader.attempt("the learned latencies", reader.baseline, Baseline()),
         memory=memory,
-        own_faults=[fault for fault in own_faults if fault],
+        blind=reader.attempt("a fault of the agent itself", partial(reader.own_fault, Blind), None),
+        wrong_clock=reader.attempt("a wrong clock", partial(reader.own_fault, ClockWrong), None),
         outputs=[worked.handlers, retests.handlers],
     )
 
@@ -192,25 +190,15 @@ class _TakeoverReader:
             if abs(closed.heartbeat.due_wall - self._now_wall) <= FAILED_BACK_S
         ]
 
-    def own_fault(
-        self, kind: type[Blind] | type[ClockWrong], is_scheduled: bool
-    ) -> Blind | ClockWrong | None:
-        """Return the fault with which the run before has stopped, if it stays open. Else record its end.
-
-        A permanent agent measures anew, and records a fault of its own. Scheduled runs would alert each time.
-        """
+    def own_fault(self, kind: type[Fault]) -> Fault | None:
+        """Return the fault of this kind with which the run before has stopped."""
         last = self._journal.last_transition(kind, self._journal.newest_transition())
-        stored = [] if last is None else [transition_on_wall(last.event, -self._offset_s)]
-        faults = [event for event in (*stored, *self._journal.postponed) if isinstance(event, kind)]
+        stored: object = None if last is None else transition_on_wall(last.event, -self._offset_s)
+        events: list[object] = [stored, *self._journal.postponed]
+        faults = [event for event in events if isinstance(event, kind)]
         if not faults or faults[-1].over:
             return None
-        since_at = faults[-1].since_at + self._correction.step_s
-        if is_scheduled or is_refused_start(faults[-1]):
-            return replace(faults[-1], since_at=since_at)
-        self._journal.append_or_postpone(
-            [kind(self._now, since_at, "the agent was started again", over=True)]
-        )
-        return None
+        return replace(faults[-1], since_at=faults[-1].since_at + self._correction.step_s)
 
     # --- incidents ------------------------------------------------------------------------------------------
 

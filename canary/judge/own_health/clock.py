@@ -17,6 +17,8 @@ from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from canary.bounded import put_bounded
 from canary.events import CanaryName, ClockWrong, Discovered, sender_of
 
@@ -98,12 +100,17 @@ class ClockCheck:
     """Pass each `Date` of a chat server to `compare`, and each heartbeat of another agent to `observe`.
 
     Call `advance` once a second. `machine` is the id of this machine, and `regions` has the region of each
-    remote sender.
+    remote sender. `carried` is the alarm of the run before, which lasts until a clock agrees.
     """
 
     def __init__(
-        self, alarm_after_s: float, machine: str = "", regions: Mapping[CanaryName, str] = {}
+        self,
+        alarm_after_s: float,
+        machine: str = "",
+        regions: Mapping[CanaryName, str] = {},
+        carried: ClockWrong | None = None,
     ) -> None:
+        self._carried = carried
         self._alarm_after_s = alarm_after_s
         self._machine = machine
         self._regions = regions
@@ -157,6 +164,11 @@ class ClockCheck:
         `step_s` is the number of seconds by which the clock was set since the program started. `error_s` is
         the largest error of the clock by the kernel's estimate; None: unknown.
         """
+        if (carried := self._carried) is not None:
+            self._carried, self._has_alarm = None, True
+            self._since_at, self._last_at = carried.since_at, now
+            self._latest = _Difference(carried.ahead_s, carried.reason)
+            return [replace(carried, at=now)]
         is_synchronised = error_s is not None and error_s < WRONG_S
         difference = self._difference(now, step_s, is_synchronised)
         if difference is not None and difference != RIGHT:
@@ -210,7 +222,8 @@ class ClockCheck:
             return _from_servers(servers, step_s)
         differing = [agent for agent in agents if agent.ahead_s]
         if not differing:
-            return None
+            # The kernel decides if no other clock can be compared, as after a change of the configuration.
+            return RIGHT if is_synchronised and not (self._regions or self._servers) else None
         if is_synchronised and not any(agent.is_synchronised for agent in differing):
             return RIGHT  # the other machines are the likelier ones to be wrong
         return _from_agent(max(differing, key=lambda agent: abs(agent.ahead_s)))

@@ -83,6 +83,8 @@ class SelfCheck:
 
     def __init__(self, first: ClockReading) -> None:
         self._last = first
+        self._recent = deque([first])
+        """The readings that cover the last `STALL_S`."""
         self._late: deque[tuple[float, float]] = deque()
         """The time and the length of each delay within `STARVED_WINDOW_S`."""
         self._late_s = 0.0
@@ -95,6 +97,13 @@ class SelfCheck:
     def looked_at(self) -> float:
         return self._last.at
 
+    @property
+    def lacks_cpu(self) -> bool:
+        """For an agent that was busy throughout the last second: whether it got less than half of a CPU."""
+        first, last = self._recent[0], self._last
+        is_measured = last.wanted_s > first.wanted_s
+        return is_measured and last.cpu_s - first.cpu_s < (last.at - first.at) / 2
+
     def look(self, now: ClockReading, tick_s: float | None = None) -> list[Stalled]:
         """Return an event for each stall of this process since the previous call.
 
@@ -104,6 +113,9 @@ class SelfCheck:
         """
         previous = self._last
         self._last = now
+        self._recent.append(now)
+        while self._recent[1].at <= now.at - STALL_S:
+            self._recent.popleft()
         if tick_s is None:
             tick_s = TICK_S
         late_s = now.at - previous.at - tick_s
@@ -157,6 +169,9 @@ def _crowded_s(previous: ClockReading, reading: ClockReading) -> float:
 def _why_late(previous: ClockReading, reading: ClockReading) -> str:
     """Return the reason of a stall, from how the whole time between the two readings was spent."""
     passed_s = reading.at - previous.at
+    waited_s = (reading.wanted_s - previous.wanted_s) - (reading.cpu_s - previous.cpu_s)
+    if waited_s > passed_s / 2:
+        return NO_CPU
     if reading.gc_s - previous.gc_s > passed_s / 2:
         return GARBAGE
     # 5 % of a CPU is enough to show that the process has worked: on a busy machine it gets only a part of

@@ -162,6 +162,8 @@ class Notification:
     """The agent that does not answer."""
     is_start_refused: bool = False
     """As in `Blind`."""
+    silent_shards: tuple[str, ...] = ()
+    """As in `Blind`."""
     paged_parts: tuple[NotifiedPart, ...] = ()
     """`parts` with the kinds of the last page, and with all shards since.
 
@@ -340,7 +342,7 @@ class Notification:
         return not self.reads_like(earlier)  # without claims, any change may be a page
 
     def _gist(self) -> tuple[object, ...]:
-        state = self.is_down, self.is_recovering, self.over
+        state = self.is_down, self.is_recovering, self.over, self.silent_shards
         return self.kind, self.also, self.shards, self.scope, self.parts, self.escalations, state
 
 
@@ -487,6 +489,21 @@ def _refused_start(event: Blind, minimal: Notification) -> Notification:
     )
 
 
+def _possible_outage(event: Blind, minimal: Notification) -> Notification:
+    agent, shards = minimal.origin.agent_text, clipped(", ".join(event.silent_shards), TEXT_MAX // 4)
+    next_step = "Next: try the chat as a user. Then remove the cause that the first line names."
+    return replace(
+        minimal,
+        summary=clipped(f"the chat may be down, and {agent} cannot judge it: {event.reason}"),
+        description=(
+            f"Test messages have stopped arriving on {shards}. Since {clock_text(event.since_at)}, the agent "
+            f"cannot distinguish a failure of the chat from one of the monitoring. {next_step}"
+        ),
+        next_step=next_step,
+        silent_shards=event.silent_shards,
+    )
+
+
 def _own_fault(event: Blind | ClockWrong, minimal: Notification) -> Notification:
     minimal = replace(
         minimal,
@@ -496,6 +513,8 @@ def _own_fault(event: Blind | ClockWrong, minimal: Notification) -> Notification
     )
     if isinstance(event, Blind) and event.is_start_refused:
         return _refused_start(event, minimal)
+    if isinstance(event, Blind) and event.silent_shards:
+        return _possible_outage(event, minimal)
     if isinstance(event, Blind):
         summary = f"{minimal.origin.agent_text} cannot judge all its shards: {event.reason}"
         effect, repair = "may miss failures of the chat", "it can judge them again"

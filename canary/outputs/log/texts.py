@@ -60,7 +60,10 @@ def blind_text(blind: Blind, wall_offset_s: float) -> str:
     if blind.is_start_refused:
         return "nothing is watched, because the chat refuses this agent; an alert is sent"
     since = clock_text(blind.since_at + wall_offset_s)
-    return f"this agent is blind since {since}: {blind.reason}; it may miss failures of the chat"
+    effect = "it may miss failures of the chat"
+    if blind.silent_shards:
+        effect = f"the chat may be down: messages have stopped arriving on {', '.join(blind.silent_shards)}"
+    return f"this agent is blind since {since}: {blind.reason}; {effect}"
 
 
 def wrong_clock_text(wrong: ClockWrong, wall_offset_s: float) -> str:

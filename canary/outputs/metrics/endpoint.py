@@ -54,6 +54,11 @@ class AgentHealth:
         elif isinstance(event, Sent | Skipped) or not self.is_sending:
             self._beat_at = event.at
 
+    @property
+    def has_begun(self) -> bool:
+        """Whether the first heartbeat has been due."""
+        return self._beat_at is not None
+
     def healthy(self, now: float) -> tuple[bool, str]:
         """Return whether the agent still sends heartbeats on schedule, with the reason as text."""
         last_at = self.started_at if self._beat_at is None else self._beat_at

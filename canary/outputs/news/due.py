@@ -228,6 +228,13 @@ RULES = (
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
+        "the agent is blind, and now the chat may be down",
+        lambda situation: situation.subject.has_new_silence,
+    ),
+    MessageRule(
+        Message.UPDATE,
+        {Topic.FAILURE},
+        {Phase.FAILING},
         f"the last message is {GATHER_S:.0f} s old, and at most {BURST} came in a row",
         lambda situation: situation.quiet_s >= GATHER_S and situation.last.in_a_row <= BURST,
         News.WIDER,

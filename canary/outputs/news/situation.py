@@ -87,6 +87,8 @@ class Subject(Struct, frozen=True, kw_only=True):
     is_answering_peer: bool = False
     """True if the failure was that a peer did not answer, and it answers again. No first message is sent
     then, because this agent's own network may have been down."""
+    has_new_silence: bool = False
+    """True if an agent is blind, and heartbeats have stopped on a further shard since the last message."""
 
 
 class OperatorSilences(Struct, frozen=True, kw_only=True):

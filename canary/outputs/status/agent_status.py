@@ -651,7 +651,9 @@ def _measured_state(
     if failing := shards_in(PAGE):
         return PAGE, f"{failing}: messages are not delivered as they should be."
     if state.blind is not None:
-        return BLIND, f"This agent cannot judge the chat: {one_line(state.blind.reason)}."
+        silent = ", ".join(state.blind.silent_shards)
+        outage = f" The chat may be down: messages have stopped arriving on {silent}." if silent else ""
+        return BLIND, f"This agent cannot judge the chat: {one_line(state.blind.reason)}.{outage}"
     if problem:
         return STOPPED, f"This agent does not work: {problem}."
     if incidents:

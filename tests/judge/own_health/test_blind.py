@@ -3,8 +3,10 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from canary.events import (
+    NO_CPU,
     Acked,
     Attached,
     Blind,
@@ -12,7 +14,10 @@ from canary.events import (
     Detached,
     HeartbeatId,
     IncidentId,
+    Received,
+    StallCause,
     Stalled,
+    Stamp,
     Unanswered,
 )
 from canary.judge.own_health.blind import CALM_S, BlindDetector
@@ -176,3 +181,82 @@ def test_one_alarm_lasts_until_the_last_of_its_reasons_has_ended():
     assert detector.observe_attempt(attach(200.0, BEN)) + stall(detector, 208.0, lasted_s=6.0) == []
     assert detector.advance(217.0) == []
     assert detector.advance(218.0) == [Blind(218.0, 100.0, "no network", over=True)]
+
+
+# --- a restart, a silent chat, and a lack of CPU ------------------------------------------------------------
+
+OPEN = Blind(50.0, 10.0, "no network", over=False)
+
+
+def of_two_shards() -> BlindDetector:
+    return BlindDetector(60.0, shard_of={ANN: "a", BEN: "b"})
+
+
+def arrive(detector: BlindDetector, canary: CanaryName, at: float) -> list[Blind]:
+    assert detector.is_attentive
+    return detector.observe_frequent([Received(HeartbeatId("e.ann.1"), canary, at, Stamp.USER, True)])
+
+
+def ends(findings: list[Blind]) -> list[float]:
+    return [one.at for one in findings if one.over]
+
+
+def test_the_alarm_of_the_run_before_ends_only_after_a_result_on_each_shard():
+    detector = of_two_shards()
+    assert detector.resume(OPEN, 100.0) == [replace(OPEN, at=100.0)]
+    detector.observe_attempt(attach(101.0, BEN))
+    assert ends(arrive(detector, ANN, 102.0) + detector.advance(500.0)) == []
+    detector.observe_attempt(Detached(BEN, 500.0, "the chat refuses it"))
+    assert ends(detector.advance(519.0)) == []
+    assert detector.advance(520.0) == [Blind(520.0, 10.0, "no network", over=True)]
+
+
+def test_a_fault_that_has_outlasted_a_restart_continues_the_alarm_at_once():
+    detector = of_two_shards()
+    detector.resume(OPEN, 100.0)
+    found = arrive(detector, ANN, 101.0) + arrive(detector, BEN, 101.0)
+    found += detector.observe_attempt(Detached(BEN, 105.0, "a bug", bug=True))
+    found += [one for at in range(106, 300) for one in detector.advance(at)]
+    assert ends(found) == []
+    assert ends(detector.observe_attempt(attach(300.0, BEN)) + detector.advance(310.0)) == [310.0]
+
+
+@pytest.mark.parametrize("has_stall", [False, True])
+def test_a_short_run_ends_the_alarm_of_the_run_before_unless_it_has_had_a_fault(has_stall):
+    detector = of_two_shards()
+    detector.resume(OPEN, 100.0)
+    found = (
+        arrive(detector, ANN, 101.0) + arrive(detector, BEN, 101.0) + stall(detector, *[102.0] * has_stall)
+    )
+    detector.is_stopping = True
+    assert ends(found + detector.advance(105.0)) == ([] if has_stall else [105.0])
+
+
+def test_the_alarm_names_each_shard_on_which_heartbeats_stop_arriving():
+    detector, found = of_two_shards(), []
+    for at in range(100, 300):
+        found += stall(detector, at) + (arrive(detector, ANN, at) if at <= 200 or at > 250 else [])
+    assert [(one.at, one.silent_shards) for one in found] == [(160, ("b",)), (220, ("a", "b"))]
+
+
+def test_bursts_without_cpu_are_one_alarm_and_a_relapse_is_held_for_longer():
+    detector, found = BlindDetector(60.0), []
+    for at in range(3000):
+        # Bursts of 80 s, with pauses of 100 s at first, and then of 220 s.
+        is_starved = at % 180 < 80 if at < 900 else at % 300 < 80 and at >= 1200
+        found += detector.advance(at)
+        if is_starved and at % 5 == 4:
+            found += detector.observe(Stalled(at, 4.0, NO_CPU, StallCause.BUSY))
+    assert [one.over for one in found] == [False, True, False]
+    assert ends(found) == [799 + 120]
+
+
+def test_a_shard_on_which_no_agent_sends_is_an_alarm_unless_that_is_explained():
+    detector, idle = of_two_shards(), {"a": "none is sent"}
+    detector.observe_idle(idle, set(), 0.0)
+    assert detector.observe_idle(idle, {"a"}, 170.0) + detector.advance(500.0) == []
+    detector.observe_idle(idle, set(), 500.0)
+    assert detector.advance(679.0) == []
+    assert [(one.since_at, one.reason) for one in detector.advance(680.0)] == [(500.0, "none is sent")]
+    assert detector.observe_idle(idle, {"a"}, 690.0) + detector.advance(800.0) == []
+    assert ends(detector.observe_idle({}, set(), 800.0) + detector.advance(810.0)) == [810.0]

@@ -219,3 +219,10 @@ def test_a_clock_that_was_set_counts_as_corrected_unless_a_server_contradicts_it
         True,
         False,
     ]
+
+
+def test_the_alarm_of_the_run_before_lasts_until_a_clock_agrees():
+    check = ClockCheck(ALARM_S, HERE, REGIONS, ClockWrong(0.0, -50.0, "it is wrong", over=False))
+    assert [one.over for now in range(100) for one in check.advance(now)] == [False]
+    check.compare("n1", 100.0, 0.1, 0.2)
+    assert check.advance(100.0) == [ClockWrong(100.0, -50.0, "it is wrong", over=True)]

@@ -164,3 +164,14 @@ def test_facts_that_need_no_network_are_no_sign_of_life(fact: Fact):
     check = Rig().check
     check.hear(fact)
     assert check.heard_at == 100.0
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "wanted_s", "reason", "lacks_cpu"),
+    [(0.3, 2.0, NO_CPU, True), (0.3, 0.3, OWN_WORK, True), (1.9, 2.0, OWN_WORK, False)],
+)
+def test_waiting_for_a_cpu_is_not_taken_for_too_much_work(cpu_s, wanted_s, reason, lacks_cpu):
+    check = SelfCheck(ClockReading(0.0, 0.0, 0.0, 0.0))
+    check.look(ClockReading(10.0, 10.0, 10.0, 0.0, 10.0))
+    (stalled,) = check.look(ClockReading(12.0, 12.0, 10.0 + cpu_s, 0.0, 10.0 + wanted_s))
+    assert (stalled.reason, check.lacks_cpu) == (reason, lacks_cpu)

@@ -99,6 +99,13 @@ EXAMPLES = {
         (at(1, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
         (at(1, PAGED, replace(FAILING, outages=(Outage("us-east", (), 0, True),))), "now down"),
         (at(55, OUTDATED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "further activity"),
+        (
+            changed(
+                at(1, PreviousMessage(topic=Topic.FAILURE, wall=0.0), FAILING),
+                subject=Subject(phase=claim_of(FAILING).phase, has_new_silence=True),
+            ),
+            "the chat may be down",
+        ),
         (at(45, PAGED, GROWN), "has grown"),
         (
             changed(at(909, PAGED, FAILING, seen_wall=905.0, run_wall=900.0), address=Address(reopens=True)),

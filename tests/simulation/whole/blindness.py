@@ -24,6 +24,10 @@ VOID_S = 25.0
 """The time from a reason to its last void verdict: the deadline, the audit window and a period."""
 BLIND_S = 25.0
 """The time from the last stall to the end of the alarm."""
+HELD_S = 120.0
+"""The alarm lasts this much longer after a lack of CPU."""
+RESUMED_S = 35.0
+"""The time from a start to the end of the alarm of the run before, without one period."""
 DOUBT_S = 35.0
 """For this long a limit may pass for canary's own matter. A test must not ask for a wait of 35 to 45 s."""
 
@@ -55,15 +59,23 @@ def paged_s(run: Run) -> float:
 
 
 def blind_with_reason(run: Run) -> Iterator[str]:
-    stalls = [one for one in run.disruptions if one.kind in STALLS]
     for host in run.hosts:
+        is_carried = False
         for life in host.lives:
             moments = [(event.at, event.reason) for event in life.blindness]
             if life.blindness and not life.blindness[-1].over:
                 moments.append((life.until_at, life.blindness[-1].reason))
+            tested_at = life.from_at + life.plan.slowest.period_s + RESUMED_S if is_carried else 0.0
             for at, reason in moments:
-                if not any(stall.touches(at - BLIND_S, at) for stall in stalls):
+                if at > tested_at and not _may_be_blind(run, at):
                     yield f"{host.machine.name} was blind at {at:.0f} s: {reason}"
+            is_carried = not life.blindness[-1].over if life.blindness else is_carried
+
+
+def _may_be_blind(run: Run, at: float) -> bool:
+    stalls = [one for one in run.disruptions if one.kind in STALLS]
+    bursts = [one for one in stalls if one.kind == "stalled" and one.touches(at - BLIND_S - HELD_S, at)]
+    return bool(bursts) or any(stall.touches(at - BLIND_S, at) for stall in stalls)
 
 
 def void_with_reason(run: Run) -> Iterator[str]:

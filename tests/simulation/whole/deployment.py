@@ -106,6 +106,7 @@ class Deployment:
     pager_keys: tuple[str, ...] = ()
     slow_pages: bool = True
     routes_by_shard: bool = False
+    has_peers: bool = True
     _numbers: count = field(default_factory=lambda: count(1))
 
     def config(self) -> Config:
@@ -152,7 +153,8 @@ class Deployment:
             f'heartbeat = {{ period = "{general_s}s", renew = "{self.renew_s}s" }}',
             f'detection.resolve_hold = "{self.resolve_hold_s}s"',
             f"detection.slow_pages = {str(self.slow_pages).lower()}",
-            f'agent = {{ control = ["http://control.example"], peers = {peers} }}',
+            'agent.control = ["http://control.example"]',
+            f"agent.peers = {peers}" if self.has_peers else "",
             *self._alert_lines(),
         ]
         for name in FUNCTIONS:

@@ -85,6 +85,7 @@ class Options:
     has_second_shard: bool = False
     pager_keys: tuple[str, ...] = ()
     """Further lines of the table `[alerts.pager]`."""
+    has_peers: bool = True
     routes_by_shard: bool = False
     """True if each shard has a webhook and a pager of its own, by the key `shards`."""
     is_scheduled: bool = False
@@ -304,6 +305,7 @@ def _site(options: Options, clock: VirtualClock, folder: Path, nursery: trio.Nur
         options.sending,
         pager_keys=options.pager_keys,
         routes_by_shard=options.routes_by_shard,
+        has_peers=options.has_peers,
     )
     if options.has_second_shard:
         deployment.shards["s1"] = ShardEntry("s1", options.agents - 1, nodes_of("s1", 2), set())

@@ -95,6 +95,8 @@ class _FleetView:
     acknowledgement: Acknowledgement | None = None
     """The newest one since the last page. It may have ended."""
     is_acknowledged: bool = False
+    has_changed: bool = False
+    """True if `notice` does not read like the last one that the address has got or did not need."""
     reason: str = ""
     """Why a message is due, or none."""
 
@@ -232,6 +234,7 @@ class SharedMessages:
         self._note_state(due)
         with isolated(PART):
             view = self._view(notice)
+            view.has_changed = not due.is_refresh
             given = self._link.acknowledgement(view.incident or notice, view.records, self._shards)
             # A peer may have seen its end first, and an agent that was down may know only an older one.
             if given and not (view.last and has_paged_since(view.last, given)):
@@ -282,7 +285,7 @@ class SharedMessages:
             )
         phase = Phase.RESOLVED if notice.over else Phase.FAILING
         if (absent := notice.peer) is None:
-            return Subject(phase=phase)
+            return Subject(phase=phase, has_new_silence=view.has_changed and bool(notice.silent_shards))
         answers = any(peer.answers and is_same_agent(peer.known, absent) for peer in self._answers.peers)
         return Subject(
             phase=phase, seen_wall=self._answers.wall() - GRACE_S, is_answering_peer=notice.over or answers

@@ -245,6 +245,7 @@ class WebhookMessage(Struct):
             "incident.updated",
             "incident.resolved",
             "blind.opened",
+            "blind.updated",
             "blind.resolved",
             "clock.opened",
             "clock.resolved",
