@@ -119,9 +119,9 @@ class Heartbeats:
     shard_timings: tuple[ShardTiming, ...] = ()
     leave_after_s: float = 0.0
     """Behind a load balancer, canary leaves a healthy node that none of its new connections has reached for
-    this long, also if only one other node is left. Set a short time if a deploy waits for zero connections,
-    and a long one, such as `"1d"`, to keep watching busy nodes with least connections. Without this key,
-    canary leaves once chance is ruled out; `canary config` states that time and its exceptions."""
+    this long, whichever nodes they reach. Set a long time, such as `"1d"`, to keep watching busy nodes with
+    least connections. Without this key, canary leaves once chance is ruled out; `canary config` states that
+    time and its exceptions."""
 
     def of(self, shard: str) -> "Heartbeats":
         """Return the settings that apply to one shard."""

@@ -142,6 +142,11 @@ def avoided_min_s(renew_s: float, nodes: int) -> float:
     return max(AVOIDED_MIN_S, nodes * min(AVOIDED_S_PER_NODE, renew_s / 2))
 
 
+def shut_out_s(renew_s: float, nodes: int) -> float:
+    """Return the time that replaces `avoided_min_s` if new sessions reach only one of so many nodes."""
+    return avoided_min_s(renew_s, 2 * nodes)
+
+
 class _DrainTimes(NamedTuple):
     usual_gap_s: float
     """The time between two new sessions before a drain is in doubt."""

@@ -47,6 +47,6 @@ def test_the_stay_on_a_drained_node_is_stated_with_its_exception():
         return "".join(drain_lines(make_plan(one_address(lines), Random(1))))
 
     assert "within 3 min with 4 named nodes" in stated("min_nodes = 4")
-    assert "too few nodes, unless you set `leave_after`" in stated("min_nodes = 4")
+    assert "only an empty node, unless you set `leave_after`" in stated("min_nodes = 4")
     assert "within 2 min, if" in stated('min_nodes = 4\n[heartbeat]\nleave_after = "1m"')
     assert not stated("min_nodes = 1")

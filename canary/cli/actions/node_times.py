@@ -142,8 +142,8 @@ def drain_lines(plan: Plan) -> Iterator[str]:
     many = max(OCCUPIED_MAX, 2 * few)
     yield (
         f"Canary leaves a drained, healthy node within {time_text(few)} with {few} named nodes, and "
-        f"{time_text(many)} with {many}. It stays while new connections fail or reach too few nodes, "
-        "unless you set `leave_after`."
+        f"{time_text(many)} with {many}. That takes about twice as long if most nodes are drained. "
+        "It stays while new connections fail or reach only an empty node, unless you set `leave_after`."
     )
 
 

@@ -25,19 +25,41 @@ Misses alone prove nothing, because they have four other causes:
 * Such a balancer also gives all sessions to a new and empty node until it has filled. Then the old nodes get
   sessions again. State 4 therefore needs further misses.
 
+A deploy may leave too few nodes for state 3, as when it drains one of two. A node is then *shut out*, and
+counts as drained after twice the time of state 4, if least connections is no likely cause:
+
+* Each node that gets the sessions has shared them with this one since it last joined or restarted, so it is
+  not empty. Or it has returned from a drain, and this node is the only one left for the deploy.
+* The balancer has not recently avoided a running node for long, and then used it again.
+
 With the key `leave_after`, there are no such states. Only the time since a node's last new session decides.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from math import inf
 from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.judge.turns import DRAIN_CHANCE, DRAIN_DOUBT, DRAIN_SUSPICION, avoided_min_s, sessions_to_rule_out
+from canary.judge.turns import (
+    DRAIN_CHANCE,
+    DRAIN_DOUBT,
+    DRAIN_SUSPICION,
+    avoided_min_s,
+    sessions_to_rule_out,
+    shut_out_s,
+)
 
 DOUBT_MAX_S = 60.0
 """With `leave_after`, a node is in doubt for the second half of that time, but no longer than this."""
+
+UNEVEN_KEPT_S = 86400.0
+"""If a running node gets a session after the misses and the time of state 4, the balancer counts as uneven
+for this long."""
+
+DEPLOY_MAX_S = 3600.0
+"""A node that has returned from a drain belongs to the present deploy for this long."""
 
 SessionNumber = int
 """The new sessions are numbered from 1. These numbers are the clock for all that is decided by chance."""
@@ -51,6 +73,12 @@ class _NodeMisses:
     last_session_at: float
     missed_since: SessionNumber
     """The sessions after this one count as misses. A failed attempt moves it on from `last_session`."""
+    first_session: SessionNumber
+    """The first since the node has joined, restarted or returned from a drain."""
+    returned_at: float
+    """When it has last returned from a drain."""
+    may_have_stopped: bool = False
+    """True if it has ended a session since its latest one."""
     suspected_since: SessionNumber | None = None
     bypassed_since: SessionNumber | None = None
 
@@ -78,9 +106,15 @@ class Drains:
         """The latest session that has taken an account to another node."""
         self._latest_join: SessionNumber = 0
         """The latest session that has reached a new node, or one that was drained."""
+        self._uneven_until = -inf
 
     def suspects(self, node: str) -> bool:
         return node in self._nodes and self._nodes[node].suspected_since is not None
+
+    def note_end(self, node: str) -> None:
+        """Record that a node has ended a session, so that it may be empty when it gets the next."""
+        if node in self._nodes:
+            self._nodes[node].may_have_stopped = True
 
     def note_failed_attempt(self) -> None:
         self.is_in_doubt = False
@@ -93,6 +127,8 @@ class Drains:
 
         `has_moved` is True if its account was on another node before. `occupied` are the canaries' nodes.
         """
+        if node in occupied and self._was_avoided_for_long(node, at):
+            self._uneven_until = at + UNEVEN_KEPT_S
         self._count_session(node, at, has_moved)
         if self._leave_after_s:
             findings = self._judge_by_time(at)
@@ -112,9 +148,25 @@ class Drains:
             self._latest_move = session
         if name not in self._nodes:
             self._latest_join = session
-        self.drained.pop(name, None)
-        self._nodes.pop(name, None)  # so that it becomes the last
-        put_bounded(self._nodes, name, _NodeMisses(session, at, missed_since=session), NODES_MAX)
+        node = _NodeMisses(session, at, missed_since=session, first_session=session, returned_at=-inf)
+        before = self._nodes.pop(name, None)  # so that it becomes the last
+        if self.drained.pop(name, None) is not None:
+            node.returned_at = at
+        elif before is not None:
+            node.returned_at = before.returned_at
+            if not before.may_have_stopped:
+                node.first_session = before.first_session
+        put_bounded(self._nodes, name, node, NODES_MAX)
+
+    def _was_avoided_for_long(self, name: str, now: float) -> bool:
+        node = self._nodes.get(name)
+        if node is None:
+            return name in self.drained
+        is_recent = now < node.last_session_at + avoided_min_s(self._renew_s, len(self._nodes))
+        if is_recent or node.may_have_stopped:
+            return False
+        missed_since = {other: misses.missed_since for other, misses in self._avoided().items()}
+        return name in self._missed_too_often(missed_since, DRAIN_CHANCE)
 
     def _avoided(self) -> dict[str, _NodeMisses]:
         return {name: node for name, node in self._nodes.items() if node.last_session < self._latest_move}
@@ -154,10 +206,23 @@ class Drains:
                 if now >= self._earliest_drain_at(node, occupied):
                     findings.drained.append(name)
             elif name in below_drain_chance and name not in bypassed_since:
-                continue  # it lacks the bypass
+                if self._is_shut_out(node, below_drain_chance, now):
+                    findings.drained.append(name)
             elif name in below_doubt:
                 findings.in_doubt.append(name)
         return findings
+
+    def _is_shut_out(self, node: _NodeMisses, missed: Collection[str], now: float) -> bool:
+        """Return True if a node is drained although it lacks the bypass. `missed` get no new sessions."""
+        if now < max(self._uneven_until, node.last_session_at + shut_out_s(self._renew_s, len(self._nodes))):
+            return False
+        may_be_next = len(missed) == 1 and now >= node.returned_at + DEPLOY_MAX_S
+        for name, other in self._nodes.items():
+            has_shared_sessions = other.first_session < node.last_session
+            is_ahead_in_deploy = may_be_next and now < other.returned_at + DEPLOY_MAX_S
+            if name not in missed and not (has_shared_sessions or is_ahead_in_deploy):
+                return False
+        return True
 
     def _valid_bypasses(self, occupied: Collection[str]) -> dict[str, SessionNumber]:
         """Return the nodes that count as bypassed now, each with the session that completed the bypass."""

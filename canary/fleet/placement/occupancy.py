@@ -138,6 +138,7 @@ class Occupancy:
         occupied = self.occupied()
         if client.is_serving and not client.attached:
             self.met.note_end(client.last_node)  # it has lost its session, so that node may have stopped
+            self.drains.note_end(client.last_node)
         if not is_named(node):
             return
         self.met.note_session(node, now)

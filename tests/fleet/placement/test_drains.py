@@ -10,13 +10,18 @@ from canary.judge.turns import DRAIN_CHANCE, sessions_to_rule_out
 
 
 def drained_by(nodes: str, leave_after_s=0.0, has_moved=True, gap_s=10.0, renew_s=180.0) -> str:
-    """Open a session on each of `nodes`, one after the other. At `!`, the attempt fails."""
+    """Open a session on each of `nodes`, one after the other. At `!`, the attempt fails.
+
+    A capital letter is the end of a session on that node.
+    """
     drains, drained, occupied = Drains(3, leave_after_s, renew_s), [], set(nodes)
     for number, node in enumerate(nodes):
         if node == "!":
             drains.note_failed_attempt()
+        elif node.isupper():
+            drains.note_end(node.lower())
         else:
-            drained += drains.note_session(node, number * gap_s, has_moved, occupied)
+            drained += drains.note_session(node, number * gap_s, has_moved, occupied - set(drained))
     return "".join(sorted(drained))
 
 
@@ -34,6 +39,12 @@ def drained_by(nodes: str, leave_after_s=0.0, has_moved=True, gap_s=10.0, renew_
         pytest.param("abc" + "ab" * 10 + "d" * 100, "", id="bypassed, and then an empty node"),
         pytest.param("abc" + "d" * 100 + "e" * 100, "", id="one empty node after another"),
         pytest.param("abcde" + "b" * 20 + "c" * 20 + "de" * 8, "a", id="the emptiest node changes"),
+        pytest.param("abab" + "b" * 20, "a", id="one of two"),
+        pytest.param("abcabc" + "c" * 30, "ab", id="two of three"),
+        pytest.param("abab" + "b" * 20 + "a" * 20, "ab", id="both of two in turn"),
+        pytest.param("abab" + "b" * 20 + "a" * 20 + "b" * 100, "ab", id="the last deployed node is empty"),
+        pytest.param("abc" * 2 + "ab" * 20 + "c" * 100, "c", id="one of three returns empty"),
+        pytest.param("abab" + "Baa" + "b" * 100, "", id="one of two has restarted"),
     ],
 )
 def test_which_nodes_are_drained(nodes, drained):
@@ -65,6 +76,15 @@ def test_no_quick_candidates_follow_while_only_the_time_is_lacking():
         doubts.append(drains.is_in_doubt)
     assert any(doubts)
     assert (doubts[-1], drains.suspects("a"), drains.drained) == (False, True, {})
+
+
+def test_one_of_two_nodes_is_left_only_after_the_longer_time():
+    reached = "bab" + "b" * 200
+    assert (drained_by(reached[:141], gap_s=1), drained_by(reached[:142], gap_s=1)) == ("", "a")
+
+
+def test_one_of_two_nodes_is_kept_if_the_balancer_has_avoided_a_running_node_before():
+    assert drained_by("abab" + "b" * 80 + "abab" + "b" * 1000, gap_s=1) == ""
 
 
 def test_the_long_session_leaves_a_drained_node_last():

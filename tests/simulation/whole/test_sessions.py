@@ -6,6 +6,10 @@ from itertools import product
 import pytest
 import trio
 
+from canary.judge.turns import MOVE_S, shut_out_s
+from canary.testing.memory import GOOD
+from tests.simulation.chat import Node
+from tests.simulation.disruptions import GOING_AWAY
 from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
 from tests.simulation.whole.deployment import ChatShape, Sending
@@ -56,6 +60,42 @@ def test_a_drained_node_is_left_if_new_sessions_reach_few_nodes_at_a_time(seed, 
     assert deploy.options.chat.policy == policy
     with simulated(deploy.options, deploy.play) as run:
         assert list(deploy.failures(run)) == []
+
+
+@pytest.mark.parametrize(("nodes", "at_once"), [(2, 1), (3, 2), (4, 2)])
+def test_a_deploy_that_drains_half_of_the_nodes_or_more_ends(nodes, at_once):
+    async def deploy(run: Run, node: Node) -> None:
+        assert await drain(run, node) <= shut_out_s(run.options.renew_s, nodes) + MOVE_S
+        await trio.sleep(10)
+        run.site.stage.world.balancers["s0"].drained.remove(node)
+
+    async def script(run: Run) -> None:
+        await trio.sleep(30)
+        waiting = run.site.stage.world.in_service("s0")
+        for first in range(0, nodes, at_once):
+            async with trio.open_nursery() as together:
+                for node in waiting[first : first + at_once]:
+                    together.start_soon(deploy, run, node)
+        await trio.sleep(60)
+        assert covered(run) == nodes
+
+    chat = ChatShape("balancer", policy="round robin", others=20, keys=("min_nodes = 2",))
+    with simulated(balanced(nodes=nodes, chat=chat, period_s=10.0, evaluate_s=8.0), script) as run:
+        assert run.site.internet.alerts == []
+
+
+def test_with_least_connections_the_full_one_of_two_nodes_keeps_a_client_after_a_restart():
+    async def script(run: Run) -> None:
+        world = run.site.stage.world
+        await trio.sleep(30)
+        await world.restart(world.nodes["s0-2"], 5.0, GOOD, GOING_AWAY, True)
+        world.balancers["s0"].connections[world.nodes["s0-1"]] += 1000  # the users of the restarted node
+        await trio.sleep(400)
+        assert covered(run) == 2
+
+    chat = ChatShape("balancer", policy="least connections", others=20, keys=("min_nodes = 2",))
+    with simulated(balanced(nodes=2, chat=chat, period_s=10.0, evaluate_s=8.0), script) as run:
+        assert run.site.internet.alerts == []
 
 
 def test_a_drained_node_is_left_only_after_its_repair():
