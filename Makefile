@@ -96,7 +96,7 @@ sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; 
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),34))
 
 sim-agents: .venv/ready ## simulate whole agents with 80 seeds; SEEDS=n sets their number, SEED=n repeats one
-	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),80))
+	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),80)) $(if $(NO_KEY),--no-key)
 
 sim-cases: .venv/ready ## simulate whole agents in the cases that are written as tests
 	@$(BIN)/pytest -q -n auto tests/simulation/whole $(call marked,slow)
@@ -104,8 +104,8 @@ sim-cases: .venv/ready ## simulate whole agents in the cases that are written as
 sim-cut-off: .venv/ready ## simulate a node that is cut off behind a load balancer, with 200 seeds; SEEDS=n sets their number
 	@$(BIN)/python -m tests.simulation.whole --cut-off $(or $(SEEDS),200)
 
-sim-limits: .venv/ready ## simulate agents that share a connection limit and set `canaries`, with 500 seeds; SEEDS=n sets their number
-	@$(BIN)/python -m tests.simulation.whole --limits $(or $(SEEDS),500)
+sim-limits: .venv/ready ## simulate agents that share a connection limit, with 500 seeds; SEEDS=n sets their number, NO_KEY=1 omits `canaries`
+	@$(BIN)/python -m tests.simulation.whole --limits $(or $(SEEDS),500) $(if $(NO_KEY),--no-key)
 
 sim-incidents: .venv/ready ## count the wrong alerts in 300 generated incidents; SEEDS=n sets their number, SEED=n shows one
 	@$(BIN)/python -m tests.simulation.incidents $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),300))

@@ -23,17 +23,6 @@ class Shortage(Struct, frozen=True):
     since_wall: float
 
 
-class ConnectionLimit(Struct, frozen=True):
-    """A limit that version 0.6.0 has found. It is only logged now."""
-
-    added_max: int
-    found_wall: float
-    pause_s: float
-    """The time after which more are tried again."""
-    lacks_spare: bool = False
-    """True if too few connections are free even without added test clients."""
-
-
 class Refusals(Struct, frozen=True):
     """The failed attempts to connect at one place that had raised no alarm when a run ended."""
 
@@ -121,7 +110,5 @@ class FleetMemory(Struct):
     """By shard."""
     reserves: set[CanaryName] = set()
     """The reserve canaries in service."""
-    connection_limits: dict[str, ConnectionLimit] = {}
-    """By shard."""
     refusals: dict[str, dict[str, Refusals]] = {}
     """By shard, and by the node behind a load balancer. `unknown` stands for the whole shard."""

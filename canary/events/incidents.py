@@ -21,6 +21,7 @@ from canary.events.alarms import (
     Unobserved,
     severity_of,
 )
+from canary.events.errors import ErrorCode
 from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
 from canary.events.paths import PathEvidence
 from canary.events.patterns import Pattern
@@ -167,6 +168,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The test results that alerts show. Empty in `parts`."""
     sessions: int = 0
     """How many sessions the test clients hold on its shards."""
+    limit_code: ErrorCode | None = None
+    """The error with which a limit on connections has recently refused canary. None if it has met none."""
     vacant_nodes: Rate = Rate(0, 0)
     """Of the known nodes of its shards, how many have no test client now. Its total is 0 if each has one."""
     rollout: NodeRollout | None = None

@@ -3,6 +3,7 @@
 from msgspec import Struct
 from msgspec.structs import replace
 
+from canary.events.errors import ErrorCode
 from canary.events.heartbeats import Word
 
 ROLLBACK_S = 20.0
@@ -69,6 +70,8 @@ class NodesReached(Struct, frozen=True, gc=False):
     has_crossed: bool | None = None
     """Whether the latest heartbeats have crossed between two nodes behind the load balancer. None if they
     need not: the shard lists its nodes, or declares that it has one or cannot name them."""
+    limit_code: ErrorCode | None = None
+    """The error of new connections that have failed beside an added test client, and worked without it."""
 
     @property
     def shortage(self) -> NodeCoverage | None:

@@ -85,6 +85,8 @@ ALIVE_EVERY_S = 0.5
 PART = "sessions"
 """The name under which the supervisor counts the bugs in this module."""
 
+TakeResult = Callable[[Tried], None]
+
 
 class Placer(Protocol):
     """Decides about the sessions of a canary; see `canary.fleet.placement`."""
@@ -97,7 +99,7 @@ class Placer(Protocol):
         """Return whether a further canary may open a second session now."""
         ...
 
-    async def observe(self, client: "Client", fact: Fact) -> None:
+    def observe(self, client: "Client", fact: Fact) -> None:
         """Take a fact of a canary, after the judge has got it. `Sent` and `Acked` are left out."""
         ...
 
@@ -183,6 +185,7 @@ class Client:
 
         # The next session.
         self.is_connecting = False  # whether a task opens a session, or waits before it does
+        self._take_result: TakeResult | None = None  # see `connect_beside`
         self._next_user = canary
         self._must_move = False  # True from a call of `move` until the next session has opened
         self._renewal = RenewalTimes(renew_s, first_renewal_s, self._in_flight.deadline_s)
@@ -194,12 +197,12 @@ class Client:
 
     async def _tell(self, fact: Fact) -> None:
         await self._tell_judge(fact)
-        await self._tell_placer(fact)
+        self._tell_placer(fact)
 
-    async def _tell_placer(self, fact: Fact) -> None:
+    def _tell_placer(self, fact: Fact) -> None:
         if self.placer is not None and type(fact) not in (Sent, Acked):
             with isolated(PART):
-                await self.placer.observe(self, fact)
+                self.placer.observe(self, fact)
 
     @cached_property
     def sender(self) -> Sender:
@@ -323,17 +326,24 @@ class Client:
             return True
         return False
 
-    def connect_beside(self, permits: Callable[[float], bool] = lambda _: True) -> bool:
-        """Begin a test of connecting and return True, if the canary has exactly one session.
+    @property
+    def may_connect_beside(self) -> bool:
+        """Whether the canary has exactly one session, and a second one would disturb nothing."""
+        has_one_session = self.attached and not self.has_two_sessions
+        is_renewal_near = self._renewal.is_regular_near(trio.current_time())
+        return has_one_session and not (is_renewal_near or self.must_use_newest_session)
+
+    def connect_beside(
+        self, permits: Callable[[float], bool] = lambda _: True, take_result: TakeResult | None = None
+    ) -> bool:
+        """Begin a test of connecting and return True, if the canary `may_connect_beside`.
 
         The new session is closed at once, so it needs no preparation. `permits` is as in `renew_early`.
+        `take_result` gets the result in place of the judge and the placer.
         """
-        now = trio.current_time()
-        has_one_session = self.attached and not self.has_two_sessions
-        if self._renewal.is_regular_near(now) or not has_one_session or self.must_use_newest_session:
-            return False
-        if self._nursery is not None and permits(now):
+        if self.may_connect_beside and self._nursery is not None and permits(trio.current_time()):
             self._start_session_task(self._nursery, is_test=True)
+            self._take_result = take_result
             return True
         return False
 
@@ -370,6 +380,7 @@ class Client:
 
     def _start_session_task(self, nursery: trio.Nursery, is_test: bool = False) -> None:
         self.is_connecting = True
+        self._take_result = None
         nursery.start_soon(self._keep_connected, nursery, is_test, name=self.canary.name)
 
     async def _keep_connected(self, nursery: trio.Nursery, is_test: bool) -> None:
@@ -482,7 +493,7 @@ class Client:
         """Report a declined session as a successful attempt to connect, if the canary serves."""
         self.is_connecting = False
         if self.is_serving:
-            await self._tell(successful_attempt(self.canary, began_at, node))
+            await self._report_attempt(successful_attempt(self.canary, began_at, node))
 
     async def _end_failed_attempt(self, attempt: Attempt, failure: DriverError, began_at: float) -> None:
         """Trace and report that a session has failed to open."""
@@ -504,7 +515,13 @@ class Client:
         if self._current is None:
             await self.report_detached(failure, tried)
         else:  # only a renewal or a test has failed
-            await self._tell(tried)
+            await self._report_attempt(tried)
+
+    async def _report_attempt(self, attempt: Tried) -> None:
+        if self._take_result is None:
+            await self._tell(attempt)
+        else:
+            self._take_result(attempt)
 
     def _accept_user(self, user: Canary) -> None:
         if user is not self.user and self.canary.sends:

@@ -66,6 +66,8 @@ class NodeStates:
         )
         if shard.address_per_node and self._following.is_list_outdated(name):
             reached = structs.replace(reached, is_list_outdated=True)
+        if admission := self._placements.admissions.get(name):
+            reached = structs.replace(reached, limit_code=admission.limit_code)
         vacancy = self._vacancy(shard)
         if vacancy.vacant > 0:
             return structs.replace(reached, known=vacancy.known, vacant=vacancy.vacant)

@@ -22,7 +22,7 @@ from canary.fleet.fact_queue import FactQueue
 from canary.fleet.in_flight import InFlight, RemoteInFlight
 from canary.fleet.nodes import Following
 from canary.fleet.notices import FailureNotices
-from canary.fleet.placement.limit_rule import LimitRule, report_stored_limit
+from canary.fleet.placement.admission import ReserveAdmission
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.placements import Placements
 from canary.fleet.probes import Probing
@@ -147,17 +147,17 @@ def placements_of(
         for shard, members in members_beside_reserve(clients).items()
     }
     following.reserves = reserves
-    limit_rules = {}
-    for shard, reserve in reserves.items():
-        report_stored_limit(fleet.memory, reserve, fleet.say)
-        if not plan.config.shard(shard).address_per_node:
-            limit_rules[shard] = LimitRule(reserve, needs, fleet.say)
+    admissions = {
+        shard: ReserveAdmission(reserve, needs, fleet.say)
+        for shard, reserve in reserves.items()
+        if not plan.config.shard(shard).address_per_node
+    }
     placements = Placements(
         plan,
         clients,
         needs,
         reserves,
-        limit_rules,
+        admissions,
         budgets,
         fleet.watch.is_connect_in_doubt,
         is_check=fleet.is_spot_check,

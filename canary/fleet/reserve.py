@@ -109,7 +109,7 @@ class ReserveClient(Client):
             # show whether the node is at fault.
             await self._tell(replace(attempt, excused=True, is_for_alert=True))
         elif attempt:
-            await self._tell_placer(attempt)
+            self._tell_placer(attempt)
 
     async def _add_account(self) -> None:
         if not self._has_account:
@@ -174,8 +174,8 @@ class Reserve:
         """The members in service. The first sends next."""
         self.planned = tuple(self._rotation)
         """The members that are not of the reserve."""
-        self._added_at: dict[ReserveClient, float] = {}
-        """When each reserve canary in service had its first session."""
+        self.is_held = False
+        """True while no canary may be enlisted, because the last one has failed its trial."""
         self._random = Random(plan.phase_s.get(members[0].canary.name, 0.0))
         self._paused_until = -inf
         self._pause_s = FIRST_PAUSE_S
@@ -192,14 +192,15 @@ class Reserve:
 
         The reserve is never used on a chat that serves only a user's newest session.
         """
-        if trio.current_time() < self._paused_until or self.clients[0].must_use_newest_session:
+        is_paused = self.is_held or trio.current_time() < self._paused_until
+        if is_paused or self.clients[0].must_use_newest_session:
             return False
         return self.serving < len(self.clients)
 
     @property
     def serving(self) -> int:
         """The number of reserve canaries in service."""
-        return len(self._added_at)
+        return len(self._rotation) - len(self.planned)
 
     @property
     def idle(self) -> list[ReserveClient]:
@@ -213,9 +214,10 @@ class Reserve:
         """The members that have a session."""
         return [client for client in self._rotation if client.attached]
 
-    def added_since(self, at: float) -> dict[ReserveClient, float]:
-        """Return the canaries in service that were added at this time or later, with their times."""
-        return {client: added_at for client, added_at in self._added_at.items() if added_at >= at}
+    @property
+    def members(self) -> Sequence[Client]:
+        """The members in service."""
+        return self._rotation
 
     def pause_until(self, at: float) -> None:
         """Enlist no canary before this time."""
@@ -272,13 +274,11 @@ class Reserve:
         self._stored_names.add(client.canary.name)
         if client not in self._rotation:
             self._rotation.insert(0, client)  # it sends next, so its node is tested soon
-            self._added_at[client] = trio.current_time()
             self._pause_s = FIRST_PAUSE_S
 
     def note_withdrawn(self, client: ReserveClient) -> None:
         self._stored_names.discard(client.canary.name)
         self._rotation.remove(client)
-        del self._added_at[client]
 
     def note_failure(self, failure: DriverError) -> None:
         if isinstance(failure, NodeLeft):  # the next attempt is at another node

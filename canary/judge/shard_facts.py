@@ -50,6 +50,7 @@ class ShardFacts:
             topology=topologies.pop() if len(topologies) == 1 else Topology(),
             is_ticket=is_only_slow and not self._slow_pages,
             sessions=len(connected),
+            limit_code=next((nodes.limit_code for nodes in reached if nodes.limit_code), None),
             vacant_nodes=Rate(sum(nodes.vacant for nodes in reached), sum(nodes.known for nodes in reached)),
             by_shard=tuple(self.added_to(part, timeline) for part in failure.by_shard),
         )

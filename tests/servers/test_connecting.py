@@ -107,7 +107,7 @@ FAULTS = {
     "wrong secret": (restart_with_wrong_secret, "take n4 out"),
     "hang": (lambda balancer: balancer.redirect("n4", SILENT, PORT), "new connections fail"),
     "certificate": (lambda balancer: balancer.redirect("n4", DOOR, EXPIRED_PORT), "chat's certificate"),
-    "503": (refuse_all(503), "`canaries`"),
+    "503": (refuse_all(503), "HTTP 503"),
     "429": (refuse_all(429), "new connections fail (rate limit, HTTP 429)"),
     "cut-off pod": (TlsPassThrough.add_later_node, LATER),
 }

@@ -4,7 +4,8 @@ rules.py        the table
 schedule.py     when canary tests whether clients can connect
 needs.py        which sessions are evidence of a failure, or grow old
 drains.py       which nodes get no new connections
-limit_rule.py   when the added canaries are closed, because they may have reached a connection limit
+admission.py    whether an added canary may stay, or fills a connection limit
+room.py         measures whether further connections work
 pinning.py      whether the load balancer keeps each account on one node
 met.py          which nodes need a canary
 answering.py    adds the nodes that sends, reads and probes reach
@@ -26,6 +27,7 @@ The terms of this folder:
 * A node is *occupied* if a member has its session there, and else *vacant*.
 * A *planned* canary always runs. An *added* one belongs to the reserve. It is *idle* until it is needed, and
   *serves* from its first accepted session on.
+* An added canary is *on trial* until further connections have worked beside it.
 * A node is *drained* if it still runs, but the load balancer gives it no new connections.
 * *Round robin* and *least connections* are the usual ways in which a balancer chooses a node. The second
   gives each new session to the node that has the fewest.

@@ -65,7 +65,7 @@ class Needs:
         """The failed tests that no trail has yet. They keep a session open as evidence."""
         self._node_failures: _Failures = {}
         """Those of them that no connection limit can cause: a node has refused a call, or delivery has
-        failed. `LimitRule` does not close these canaries."""
+        failed. `ReserveAdmission` does not close these canaries."""
         self._suspect_since: dict[str, float] = {}
         """For each shard that is suspect and does not page yet, the onset of its alarm."""
         self._alarmed: set[str] = set()

@@ -33,8 +33,8 @@ from msgspec.structs import replace
 from canary.events import Detached, Fact, Tried
 from canary.extra_budget import Extra, ExtraBudget
 from canary.fleet.client import Client
+from canary.fleet.placement.admission import ReserveAdmission
 from canary.fleet.placement.goals import Candidate, Goal
-from canary.fleet.placement.limit_rule import LimitRule
 from canary.fleet.placement.occupancy import Occupancy, is_named
 from canary.fleet.placement.rules import KEEPING, SessionStep
 from canary.fleet.placement.schedule import ConnectSchedule
@@ -59,17 +59,19 @@ class SessionPlacement:
     Call `test` about once a second. Behind a load balancer, call `advance` before it.
     """
 
-    def __init__(self, occupancy: Occupancy, schedule: ConnectSchedule, limit_rule: LimitRule | None) -> None:
+    def __init__(
+        self, occupancy: Occupancy, schedule: ConnectSchedule, admission: ReserveAdmission | None
+    ) -> None:
         self.occupancy = occupancy
         self.schedule = schedule
-        self._limit_rule = limit_rule
+        self._admission = admission
         self._pace = SearchPace(occupancy)
         self._searches = Searches(occupancy, self._pace)
         self._candidate: Candidate | None = None
         """The latest one that `searches` has proposed, until its attempt has ended."""
         self._paused_until = -inf
 
-    async def observe(self, client: Client, fact: Fact) -> None:
+    def observe(self, client: Client, fact: Fact) -> None:
         """Pass on the results of attempts to connect. A `Tried` is one that was made beside a session."""
         if type(fact) is Tried and client.is_serving:
             self.schedule.note_result(client, fact)
@@ -79,14 +81,12 @@ class SessionPlacement:
             refusal = _refusal_by_node(client, fact)
             if refusal is not None:
                 self.schedule.note_result(client, refusal)
-        if self._limit_rule is not None:
-            await self._limit_rule.observe(client, fact)
+        if self._admission is not None:
+            self._admission.observe(client, fact)
 
     def note_session(self, client: Client, node: str) -> None:
         if client.canary.is_balanced:
             self.occupancy.note_candidate(client, node)
-        if self._limit_rule is not None:
-            self._limit_rule.note_session()
 
     # --- which new session is accepted ----------------------------------------------------------------------
 
@@ -113,6 +113,8 @@ class SessionPlacement:
         if is_accepted and is_spread_over_nodes:
             occupancy.note_arrival(client, node)
             self._pace.note_renewal(client)  # any accepted session makes up for a declined renewal
+        if is_accepted and self._admission and isinstance(client, ReserveClient) and not client.is_serving:
+            self._admission.put_on_trial(client)
         return is_accepted
 
     def _evaluate_session(self, client: Client, node: str, step: SessionStep) -> bool:
@@ -306,7 +308,7 @@ class SessionPlacement:
         if self._pace.seeks_stopped(candidate.goal, now):
             client.postpone_renewal()  # a regular renewal that is nearly due would prevent this one
         if isinstance(client, ReserveClient) and client.is_idle:
-            has_begun = client.enlist(pay)
+            has_begun = (self._admission is None or self._admission.permits_addition) and client.enlist(pay)
         else:
             has_begun = client.renew_early(pay)
         if not has_begun:

@@ -24,9 +24,9 @@ import trio
 from canary.events import ASPECTS, Alarm, Aspect, Attached, Canary, EventHandlers, RenewalDue, Tier, Tried
 from canary.extra_budget import ExtraBudget
 from canary.fleet.client import Client
+from canary.fleet.placement.admission import ReserveAdmission
 from canary.fleet.placement.census import Census
 from canary.fleet.placement.goals import Goal
-from canary.fleet.placement.limit_rule import LimitRule
 from canary.fleet.placement.met import MetNodes
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.occupancy import Occupancy
@@ -45,6 +45,9 @@ PART = "placement"
 
 AT_START = Goal.ACCOUNT, Goal.SPREAD, Goal.EXPLORE
 """The goals for which the first heartbeats wait."""
+
+ROOM_S = 5.0
+"""After the spreading, the first heartbeats wait at most this long for the trial of the added canaries."""
 
 URGENT_STEPS = 4
 """The steps in each `STEP_S` while a node restarts, or a failure waits for tests.
@@ -66,7 +69,7 @@ class Placements:
     Pass the events of the run to `handlers`.
 
     Args:
-        reserves, limit_rules, budgets: by shard.
+        reserves, admissions, budgets: by shard.
         is_connect_in_doubt: returns whether the judge has undecided or paging failures to connect to a shard.
         is_check: the run is a spot check, so the canaries visit each node once, and quickly.
         keeps_sessions: a canary leaves its node only for one that has had no canary yet.
@@ -78,7 +81,7 @@ class Placements:
         clients: Sequence[Client],
         needs: Needs,
         reserves: Mapping[str, Reserve],
-        limit_rules: Mapping[str, LimitRule],
+        admissions: Mapping[str, ReserveAdmission],
         budgets: Mapping[str, ExtraBudget],
         is_connect_in_doubt: Callable[[str], bool],
         *,
@@ -88,6 +91,7 @@ class Placements:
         self._is_check = is_check
         self._needs = needs
         self._budgets = budgets
+        self.admissions = admissions
         self._placements: dict[str, dict[str, SessionPlacement]] = {}
         """By shard and region."""
         self._shard_of = {client.canary.name: client.canary.shard for client in clients}
@@ -110,7 +114,7 @@ class Placements:
             occupancy = Occupancy(shard, group, self.censuses[name], self.met[name], turns, needs, reserve)
             every_s = connect_every_s(plan.config, shard)
             schedule = ConnectSchedule(group, every_s, partial(is_connect_in_doubt, name))
-            self._add(SessionPlacement(occupancy, schedule, limit_rules.get(name)), region)
+            self._add(SessionPlacement(occupancy, schedule, admissions.get(name)), region)
 
     def _add(self, placement: SessionPlacement, region: str) -> None:
         """Make a placement the placer of its clients. Behind a load balancer, place their sends too."""
@@ -186,8 +190,12 @@ class Placements:
 
     async def start(self, nursery: trio.Nursery, random: Random) -> None:
         """Spread the canaries over the nodes, and go on in a task of `nursery`."""
+        for admission in self.admissions.values():
+            nursery.start_soon(keep_running, PART, admission.keep_trying)
         with isolated(PART):
             await self._spread()
+        for admission in self.admissions.values():
+            admission.begin()
         for placement in self._balanced:
             placement.occupancy.begin(trio.current_time())
         if not self._is_check:
@@ -224,6 +232,10 @@ class Placements:
                 for placement in self._spreading():
                     self._test(placement)
                 await trio.sleep(HURRIED_STEP_S)
+        with trio.move_on_after(ROOM_S):  # at a full limit, the first heartbeats would be refused
+            async with trio.open_nursery() as shards:
+                for admission in self.admissions.values():
+                    shards.start_soon(admission.make_room)
 
     async def _keep_visiting(self, nursery: trio.Nursery) -> NoReturn:
         """Move the canaries of a spot check from node to node."""

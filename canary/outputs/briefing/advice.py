@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import ErrorClass, Kind, NodeCoverage, ResultRow, Topology, Unobserved
+from canary.events import ErrorClass, ErrorCode, Kind, NodeCoverage, ResultRow, Topology, Unobserved
 from canary.events.heartbeats import Word
 from canary.functions import TEXT
 from canary.judge.place.place import Place
@@ -15,9 +15,6 @@ from canary.outputs.briefing.suspect_changes import Suspects
 
 NEW_NODES = "the new nodes"
 """The name in an advice for the nodes of a rollout."""
-
-_WITH_OWN_CAUSE = frozenset({ErrorClass.CERTIFICATE, ErrorClass.NAME_NOT_FOUND, ErrorClass.LOGIN})
-"""The errors that a limit on the number of connections cannot cause."""
 
 
 class Remedy(Word):
@@ -97,18 +94,19 @@ class Findings(NamedTuple):
     connect_row: ResultRow | None = None
     sessions: int = 0
     """How many sessions the test clients hold."""
+    limit_code: ErrorCode | None = None
+    """The error with which a limit on connections has made the trial of an added test client fail."""
 
     @property
     def may_be_at_limit(self) -> bool:
         """True if canary's own sessions may have used up a limit on connections.
 
-        New connections then fail at one address, and neither a node nor their error explains that.
+        A trial has then met a limit, new connections fail with the same error, and no node explains that.
         """
         row = self.connect_row
-        if row is None or not row.failed or not self.topology.is_balanced or not self.sessions:
+        if row is None or not row.failed or self.limit_code is None or not self.sessions:
             return False
-        has_own_cause = row.code is not None and row.code.error_class in _WITH_OWN_CAUSE
-        return not (has_own_cause or self.place.nodes)
+        return row.code == self.limit_code and not self.place.nodes
 
     @property
     def error_class(self) -> ErrorClass | None:

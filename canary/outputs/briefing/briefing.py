@@ -207,6 +207,7 @@ def findings_of(incident: Incident) -> Findings:
         has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
         connect_row=rows_by_activity.get(Activity.CONNECT),
         sessions=incident.sessions,
+        limit_code=incident.limit_code,
         is_alert=True,
     )
 

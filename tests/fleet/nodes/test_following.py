@@ -30,7 +30,7 @@ from canary.events import (
     Refused,
     UsersRefused,
 )
-from canary.events.fleet_memory import ConnectionLimit, FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.fleet.nodes.name import NodeName
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.fleet.nodes.story import CONFIG, ChatWithUsers, config_with, play
@@ -370,17 +370,6 @@ def test_a_canary_that_shares_the_heartbeats_stays_on_a_pod_until_it_has_sent_th
     visited = {one.node for one in story.of(Attached) if one.at < story.events[-1].at - 20}
     assert len(visited) > 20
     assert visited <= {one.node for one in story.of(Acked)}
-
-
-def test_the_limit_that_an_earlier_version_has_stored_is_logged_once_and_limits_nothing():
-    async def script(story):
-        await trio.sleep(10)
-        assert len(story.canaries_by_node()) == 5
-
-    memory = FleetMemory(connection_limits={"chat": ConnectionLimit(0, 2e9, 3600.0)})
-    story = play(script, nodes=5, memory=memory)
-    assert sum("`canaries = 3`" in line for line in story.said) == 1
-    assert memory.connection_limits == {}
 
 
 class ChatThatNamesPodsAtTheJoin(ChatWithUsers):

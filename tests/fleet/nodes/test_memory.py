@@ -17,3 +17,10 @@ async def test_a_failure_just_before_a_reload_is_stored(tmp_path, mock_clock):
                 running.cancel()
                 await trio.lowlevel.checkpoint()
         assert journal.note(FLEET_NOTE, FleetMemory) == memory
+
+
+def test_a_memory_with_a_stored_connection_limit_is_read_whole(tmp_path):
+    limit = {"added_max": 0, "found_wall": 2e9, "pause_s": 3600.0, "lacks_spare": False}
+    with opened(tmp_path / "journal") as journal:
+        journal.write_notes({FLEET_NOTE: {"connection_limits": {"chat": limit}, "reserves": ["here-chat-4"]}})
+        assert journal.note(FLEET_NOTE, FleetMemory) == FleetMemory(reserves={"here-chat-4"})

@@ -32,10 +32,9 @@ def test_the_page_comes_in_time_and_has_a_next_step(fault, trials):
     assert all(trial.page.briefing["next_step"] for trial in played)
 
 
-@pytest.mark.parametrize(("fault", "names_key"), [("all get HTTP 503", True), ("one node refuses", False)])
-def test_refusals_that_no_node_explains_state_the_connections_and_the_key(fault, names_key):
-    text = description(until_page(FAULTS[fault], seed=1))
-    assert ("Canary holds 7 connections" in text) == ("`canaries`" in text) == names_key
+@pytest.mark.parametrize("fault", ["all get HTTP 503", "one node refuses"])
+def test_refusals_without_a_failed_trial_do_not_name_the_key(fault):
+    assert "`canaries`" not in description(until_page(FAULTS[fault], seed=1))
 
 
 def test_alert_and_status_state_the_nodes_without_a_test_client():

@@ -56,12 +56,13 @@ class Report:
         )
 
 
-def play(seed: int, tells_story: bool = False) -> Report:
+def play(seed: int, tells_story: bool = False, has_key: bool = True) -> Report:
     gc.set_threshold(100_000, 50, 100)
     began_s = process_time()
     drawn: object = None
     if seed >= LIMITS_FROM:
-        limited = drawn = draw_crowded(seed) if seed >= CROWDED_FROM else draw_limited(seed)
+        limited = draw_crowded(seed) if seed >= CROWDED_FROM else draw_limited(seed)
+        limited = drawn = limited if has_key else limited.without_key()
         with simulated(limited.options, limited.play) as run:
             failed = limited_failures(run)
     elif seed >= DEPLOYS_FROM:
@@ -114,18 +115,18 @@ def story(run: Run) -> Iterator[tuple[float, str]]:
             yield alert.at, f"    {alert.text}"
 
 
-def play_all(seeds: Iterable[int]) -> Iterator[Report]:
+def play_all(seeds: Iterable[int], has_key: bool = True) -> Iterator[Report]:
     """Yield the reports as they come. A seed is taken only when a core is free."""
     waiting, cores = iter(seeds), os.cpu_count() or 1
     with ProcessPoolExecutor(cores) as pool:
-        running = {pool.submit(play, seed) for seed in islice(waiting, cores)}
+        running = {pool.submit(play, seed, has_key=has_key) for seed in islice(waiting, cores)}
         while running:
             done, running = wait(running, return_when=FIRST_COMPLETED)
-            running |= {pool.submit(play, seed) for seed in islice(waiting, len(done))}
+            running |= {pool.submit(play, seed, has_key=has_key) for seed in islice(waiting, len(done))}
             yield from (future.result() for future in done)
 
 
-def print_reports(coming: Iterable[Report]) -> int:
+def print_reports(coming: Iterable[Report], has_key: bool = True) -> int:
     reports = []
     for report in coming:
         reports.append(report)
@@ -138,7 +139,8 @@ def print_reports(coming: Iterable[Report]) -> int:
     print(f"\n{len(reports)} seeds, {len(failed)} failed; {hours:.1f} simulated hours, {alerts} alerts")
     print("disruptions: " + counted(sum((report.disruptions for report in reports), Counter[str]())))
     for report in failed:
-        print(f"\nseed {report.seed} failed; play it again with: make sim-agents SEED={report.seed}")
+        again = f"make sim-agents SEED={report.seed}" + ("" if has_key else " NO_KEY=1")
+        print(f"\nseed {report.seed} failed; play it again with: {again}")
         for text in report.failures[:5]:
             print(f"  {text}")
     return 1 if failed else 0
@@ -166,16 +168,21 @@ def main() -> int:
     which.add_argument(
         "--days", type=float, help="play so many days with a deploy every hour, and print the sizes"
     )
+    parser.add_argument(
+        "--no-key", action="store_true", help="with --limits or --seed: do not set `canaries`"
+    )
     chosen = parser.parse_args()
+    has_key = not chosen.no_key
     if chosen.days is not None:
         return print_week(chosen.days)
     if chosen.seed is not None:
-        return print_reports([play(chosen.seed, tells_story=True)])
+        return print_reports([play(chosen.seed, tells_story=True, has_key=has_key)], has_key)
     if chosen.cut_off is not None:
         return print_reports(play_all(range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.cut_off)))
     if chosen.limits is not None:
         crowded = range(CROWDED_FROM, CROWDED_FROM + chosen.limits // 2)
-        return print_reports(play_all([*crowded, *range(LIMITS_FROM, LIMITS_FROM + chosen.limits)]))
+        seeds = [*crowded, *range(LIMITS_FROM, LIMITS_FROM + chosen.limits)]
+        return print_reports(play_all(seeds, has_key), has_key)
     if chosen.seeds is not None:
         scheduled = range(SCHEDULED_FROM, SCHEDULED_FROM + chosen.seeds // 10)
         cut_off = range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.seeds // 20)

@@ -1,6 +1,7 @@
-"""Agents that start one after the other, and share a tight connection limit. `canaries` is set.
+"""Agents that start one after the other, and share a tight connection limit.
 
-The chat is healthy, and has one piece of routine work. So no alert may be sent.
+The chat is healthy, and has one piece of routine work. So no alert may be sent. The shard has the key
+`canaries`, unless a run is played `without_key`.
 """
 
 from dataclasses import dataclass, replace
@@ -39,6 +40,10 @@ class Limited:
     watched_s: float
     """The time after the work. Failures that are rare take minutes to add up to an alert."""
     sender_starts_last: bool = False
+
+    def without_key(self) -> "Limited":
+        keys = tuple(key for key in self.options.chat.keys if not key.startswith("canaries"))
+        return replace(self, options=replace(self.options, chat=replace(self.options.chat, keys=keys)))
 
     async def play(self, run: Run) -> None:
         field, others = ANSWERS[self.answer]

@@ -1,4 +1,4 @@
-"""Whole agents at a connection limit: the key keeps them below it, and no reaction hides an outage."""
+"""Whole agents at a connection limit: trials or the key keep them below it, and hide no outage."""
 
 from dataclasses import replace
 from math import inf
@@ -6,8 +6,9 @@ from math import inf
 import pytest
 import trio
 
-from canary.fleet.placement.limit_rule import PAUSE_S
-from tests.simulation.whole.connection_limits import draw_crowded, draw_limited, limited_failures
+from canary.fleet.placement.admission import PAUSE_AT_LIMIT_S
+from tests.simulation.chat import Node
+from tests.simulation.whole.connection_limits import ANSWERS, draw_crowded, draw_limited, limited_failures
 from tests.simulation.whole.one_address import limit_lines
 from tests.simulation.whole.operations import add_node, cut_off, restart_in_turn
 from tests.simulation.whole.play import Run, simulated
@@ -55,22 +56,91 @@ def test_an_agent_closes_the_clients_that_have_filled_a_limit(limit):
         assert "`canaries`" in line
 
 
-@pytest.mark.long
-def test_clients_are_added_again_after_the_pause():
+async def until_added(node: Node) -> None:
+    """Return while the first added client on a new node is on trial."""
+    with trio.fail_after(120):
+        while not any(session.canary.is_reserve for session in node.sessions):  # noqa: ASYNC110 - no event
+            await trio.sleep(0.1)
+    await trio.sleep(0.1)
+
+
+@pytest.mark.parametrize("answer", ANSWERS)
+def test_a_limit_that_is_met_at_the_start_causes_no_alert_however_often_it_is_tried(answer):
+    async def script(run: Run) -> None:
+        field, others = ANSWERS[answer]
+        vars(run.site.stage.world.limiters["s0"]).update(others, **{field: 10})
+        run.site.nursery.start_soon(run.hosts[0].run)
+        await trio.sleep(700)
+        assert 5 <= covered(run) < 8
+
+    with simulated(balanced(nodes=8, evaluate_s=8.0, is_scheduled=True), script) as run:
+        assert run.site.internet.alerts == []
+        assert len(limit_lines(run)) == 1
+
+
+def test_clients_are_added_again_when_the_limit_is_gone():
     async def script(run: Run) -> None:
         limiter = run.site.stage.world.limiters["s0"]
         limiter.address_max = 9
         for _ in range(3):
             add_node(run)
-        while not limit_lines(run):  # noqa: ASYNC110 - the time is virtual
-            await trio.sleep(1)
+        with trio.fail_after(120):
+            while not limit_lines(run):  # noqa: ASYNC110 - the time is virtual
+                await trio.sleep(1)
+        assert covered(run) == 4
         limiter.address_max = inf
-        await trio.sleep(PAUSE_S - 5)
-        assert covered(run) < 6
-        await trio.sleep(120)
+        await trio.sleep(PAUSE_AT_LIMIT_S + 30)
         assert covered(run) == 6
 
     with simulated(balanced(period_s=5.0), script) as run:
+        assert run.site.internet.alerts == []
+
+
+@pytest.mark.parametrize(("after_s", "kept"), [(0, 4), (4, 5)], ids=["on trial", "passed"])
+def test_refusals_close_only_a_client_on_trial_which_returns_when_they_end(after_s, kept):
+    async def script(run: Run) -> None:
+        await until_added(add_node(run))
+        await until_added(add_node(run))
+        await trio.sleep(after_s)
+        limiter = run.site.stage.world.limiters["s0"]
+        limiter.address_max, limiter.calls_need_connection = 0, False
+        await trio.sleep(10)
+        assert covered(run) == kept
+        limiter.address_max = inf
+        await trio.sleep(15)
+        assert covered(run) == 5
+
+    with simulated(balanced(period_s=2.0), script) as run:
+        assert run.site.internet.alerts == limit_lines(run) == []
+
+
+@pytest.mark.parametrize("has_met_limit", [False, True])
+def test_a_page_names_the_key_only_after_a_trial_has_met_a_limit(has_met_limit):
+    async def script(run: Run) -> None:
+        limiter = run.site.stage.world.limiters["s0"]
+        limiter.calls_need_connection = False
+        limiter.address_max = 8 if has_met_limit else inf
+        await until_added(add_node(run))
+        await trio.sleep(10 if has_met_limit else 0)
+        limiter.address_max = 0
+        await trio.sleep(90)
+        limiter.address_max = inf
+
+    with simulated(balanced(period_s=2.0), script) as run:
+        assert "new connections fail" in texts(run)[0]
+        assert ("set `canaries`" in texts(run)[0]) is has_met_limit
+
+
+def test_trials_end_although_a_renewal_is_always_near():
+    async def script(run: Run) -> None:
+        for _ in range(3):
+            add_node(run)
+        await trio.sleep(60)
+        assert covered(run) == 6
+
+    chosen = balanced(period_s=1.0, renew_s=10.0)
+    chat = replace(chosen.chat, keys=("min_nodes = 3", 'deadline = "9s"'))
+    with simulated(replace(chosen, chat=chat), script) as run:
         assert run.site.internet.alerts == []
 
 
@@ -109,7 +179,7 @@ def test_an_added_client_stays_if_only_its_sends_fail():
         await trio.sleep(6)
         refuse(run, "attach")
         await trio.sleep(20)
-        assert len(limit_lines(run)) == 1
+        assert limit_lines(run) == []
         assert any(session.canary.is_reserve for session in faulty.sessions)
         repair(run)
 
