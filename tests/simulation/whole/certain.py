@@ -6,6 +6,7 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow, RowAlarm
+from canary.fleet.placement.room import NEEDED
 from tests.simulation.chat import PING_EVERY_S
 from tests.simulation.tolerances import DRAINING_S, TICK_S
 from tests.simulation.whole.host import Life
@@ -93,6 +94,7 @@ class CertainTests:
         """
         if row.activity is Activity.CONNECT and self._life.plan.spare_users.get(shard):
             return Least()  # a row leaves out visits, which the record cannot distinguish from renewals
+        calls = [use for use in calls if not self._measures_room(use, calls)]
         oldest_until_at = max((_end(use) for use in calls if use.at <= from_at + JUDGED_S), default=from_at)
         is_balanced = any(use.sender.user.is_balanced for use in calls)
         round_from_at = max((_end(use) for use in calls if _end(use) <= by_at), default=by_at) - ROUND_S
@@ -112,6 +114,18 @@ class CertainTests:
         if is_balanced:
             return Least(len(worked_by), len(failed_by))
         return Least(len({*worked_by} - failing_users), len({*failed_by}))  # each client counts once
+
+    def _measures_room(self, call: Use, calls: list[Use]) -> bool:
+        """Return True for a session of the trial of an added canary, which is no test of the chat.
+
+        Only a trial lets exactly two connected users open a further session at the same moment.
+        """
+        if call.what != "attach" or not self._life.plan.reserve:
+            return False
+        users = [use.sender.user.name for use in calls if use.at == call.at]
+        return len(users) == NEEDED and all(
+            any(one.from_at < call.at < one.until_at for one in self._sessions[user]) for user in users
+        )
 
     def _is_repeated_reconnect(self, call: Use) -> bool:
         """Return True if its user has no session and has failed to get one before. That is reported once."""
