@@ -419,6 +419,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         },
         channel_count=table.count("channels", 2, CHANNELS_MAX),
         keep_heartbeats_s=_keep_heartbeats_s(table, driver),
+        allow_people=table.flag("allow_people", False),
         users=table.count("users", 0, USERS_MAX) if table.has("users") else 0,
         address_per_node=_address_per_node(table),
         min_nodes=table.count("min_nodes", 0, NODES_MAX) if table.has("min_nodes") else 0,

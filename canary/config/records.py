@@ -324,6 +324,9 @@ class Shard:
     test_login: bool = True
     """Whether an agent probes the function `login` although `functions` does not list it. It does so only
     where repeating the login is harmless, and otherwise its status names the reason."""
+    allow_people: bool = False
+    """Set `true` to send heartbeats into rooms with people. Otherwise they cause a ticket, and if they would
+    be notified in a room that the agent has never used, it sends nothing on this shard."""
 
     @property
     def listed_functions(self) -> tuple[Function, ...]:

@@ -114,6 +114,8 @@ from canary.events.places import (
     NodeRollout,
     NodesListed,
     NodesReached,
+    PeopleFound,
+    RoomPeople,
     UsersRefused,
 )
 from canary.events.probes import Observation, Probed, ProbesDue
@@ -248,6 +250,7 @@ __all__ = [
     "PathMeasured",
     "PathState",
     "Pattern",
+    "PeopleFound",
     "Phase",
     "ProbeFact",
     "ProbeStep",
@@ -263,6 +266,7 @@ __all__ = [
     "ResultRow",
     "Resumed",
     "Retest",
+    "RoomPeople",
     "Route",
     "RowAlarm",
     "RowState",

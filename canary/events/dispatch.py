@@ -34,7 +34,7 @@ from canary.events.facts import (
 )
 from canary.events.incidents import IncidentChanged
 from canary.events.paths import PathMeasured
-from canary.events.places import NodesListed, NodesReached, UsersRefused
+from canary.events.places import NodesListed, NodesReached, PeopleFound, UsersRefused
 from canary.events.probes import Probed, ProbesDue
 from canary.events.verdicts import (
     AuditDue,
@@ -91,6 +91,7 @@ EVENT_NAMES: dict[type[Event], str] = {
     SentAs: "sent_as",
     Visited: "visited",
     UsersRefused: "users_refused",
+    PeopleFound: "people_found",
     NodesListed: "nodes_listed",
     NodesReached: "nodes_reached",
     Withdrawn: "withdrawn",

@@ -6,7 +6,7 @@ from canary.events.attempts import Attempted
 from canary.events.errors import ErrorCode
 from canary.events.heartbeats import UNKNOWN, CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
 from canary.events.paths import PathMeasured
-from canary.events.places import Deploy, NodesListed, NodesReached, UsersRefused
+from canary.events.places import Deploy, NodesListed, NodesReached, PeopleFound, UsersRefused
 from canary.events.visits import SentAs, Visited
 
 
@@ -523,6 +523,7 @@ Fact = (
     | SentAs
     | Visited
     | UsersRefused
+    | PeopleFound
     | NodesListed
     | NodesReached
     | PathMeasured

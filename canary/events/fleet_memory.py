@@ -7,6 +7,9 @@ from canary.events.heartbeats import CanaryName, IncidentId
 from canary.events.passwords import Passwords
 from canary.events.verdicts import Kind
 
+EVERY_ROOM = "*"
+"""Stands for the present rooms of a shard that was watched before its rooms were recorded."""
+
 
 class FailingSeat(Struct, frozen=True):
     """The address at which a test client of a shard with `address_per_node` has met failures."""
@@ -112,3 +115,5 @@ class FleetMemory(Struct):
     """The reserve canaries in service."""
     refusals: dict[str, dict[str, Refusals]] = {}
     """By shard, and by the node behind a load balancer. `unknown` stands for the whole shard."""
+    rooms: dict[str, set[str]] | None = None
+    """By shard, the rooms into which heartbeats were sent. None in journals that did not record them."""

@@ -25,7 +25,7 @@ from canary.events.errors import ErrorCode
 from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
 from canary.events.paths import PathEvidence
 from canary.events.patterns import Pattern
-from canary.events.places import Deploy, FailingUsers, NodeCoverage, NodeRollout
+from canary.events.places import Deploy, FailingUsers, NodeCoverage, NodeRollout, RoomPeople
 from canary.events.results import ShardResults
 from canary.events.subjects import FailingDelivery, FailingFunction, RestartingNodes, Subject
 from canary.events.verdicts import Kind
@@ -174,6 +174,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """Of the known nodes of its shards, how many have no test client now. Its total is 0 if each has one."""
     rollout: NodeRollout | None = None
     """The nodes that joined, restarted or left just before its onset. None if `deploys` has those."""
+    people: RoomPeople | None = None
+    """Set in the ticket for people in the rooms of the heartbeats. No test has failed."""
 
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:
@@ -187,6 +189,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
         """What it is about. Match on this before you read `kind`, `scope` or a rate."""
         if self.coverage:
             return self.coverage
+        if self.people:
+            return self.people
         if self.restarting:
             return RestartingNodes(self.restarting)
         if self.users:
@@ -195,13 +199,20 @@ class FailureRecord(Struct, frozen=True, gc=False):
 
     @property
     def node_ticket(self) -> str:
-        """`restarting` or `coverage` for these tickets about nodes, which no heartbeat ends. Else empty."""
+        """`restarting`, `coverage` or `people` for these tickets, which no heartbeat ends. Else empty."""
+        if self.people:
+            return "people"
         return "restarting" if self.restarting else "coverage" if self.coverage else ""
+
+    @property
+    def is_about_setup(self) -> bool:
+        """True for the tickets about too few nodes and about people, which show no failure of the chat."""
+        return bool(self.coverage or self.people)
 
     @property
     def kind_name(self) -> str:
         """The word for its kind in lists, and the name of its runbook."""
-        return "coverage-lost" if self.coverage else self.kind.value
+        return "coverage-lost" if self.coverage else "people" if self.people else self.kind.value
 
     @property
     def network_cause(self) -> PathEvidence | None:

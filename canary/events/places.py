@@ -93,6 +93,26 @@ class UsersRefused(Struct, frozen=True, gc=False):
     reason: str
 
 
+class RoomPeople(Struct, frozen=True, gc=False):
+    """The members of the heartbeats' rooms who are no test clients."""
+
+    rooms: tuple[str, ...]
+    names: tuple[str, ...]
+    """The first few."""
+    count: int
+    holds_heartbeats: bool = False
+    """True if the agent sends nothing on the shard, because they would be notified in a new room."""
+
+
+class PeopleFound(Struct, frozen=True, gc=False):
+    """The event that the people in the rooms of a shard's heartbeats have changed."""
+
+    shard: str
+    at: float
+    people: RoomPeople | None
+    """None if they have left, or are allowed now."""
+
+
 class FailingUsers(Struct, frozen=True, gc=False):
     """The test accounts that fail on whichever node they use, while the other accounts work."""
 

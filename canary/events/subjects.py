@@ -6,7 +6,7 @@ Every incident has a `kind`. It describes only `FailingDelivery` and
 
 from msgspec import Struct
 
-from canary.events.places import FailingUsers, NodeCoverage
+from canary.events.places import FailingUsers, NodeCoverage, RoomPeople
 
 
 class FailingDelivery(Struct, frozen=True, gc=False):
@@ -27,5 +27,5 @@ class RestartingNodes(Struct, frozen=True, gc=False):
     """Sorted; `unknown` for a node without a name."""
 
 
-Subject = FailingDelivery | FailingFunction | FailingUsers | RestartingNodes | NodeCoverage
-"""`NodeCoverage` is the subject of the ticket for too few nodes, in which no test has failed."""
+Subject = FailingDelivery | FailingFunction | FailingUsers | RestartingNodes | NodeCoverage | RoomPeople
+"""`NodeCoverage` and `RoomPeople` are the subjects of tickets in which no test has failed."""

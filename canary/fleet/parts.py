@@ -22,6 +22,7 @@ from canary.fleet.fact_queue import FactQueue
 from canary.fleet.in_flight import InFlight, RemoteInFlight
 from canary.fleet.nodes import Following
 from canary.fleet.notices import FailureNotices
+from canary.fleet.people import PeopleCheck
 from canary.fleet.placement.admission import ReserveAdmission
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.placements import Placements
@@ -166,6 +167,13 @@ def placements_of(
     return placements, CoverageCheck(plan, placements, following, reserves, put)
 
 
+def people_checks_of(fleet: Fleet, shared: SharedParts, clients: Sequence[Client]) -> dict[str, PeopleCheck]:
+    by_shard: dict[str, list[Client]] = {}
+    for client in clients:
+        by_shard.setdefault(client.canary.shard, []).append(client)
+    return {shard: PeopleCheck(fleet, own, shared.facts.put, shared.bugs) for shard, own in by_shard.items()}
+
+
 def probes_of(
     fleet: Fleet,
     shared: SharedParts,
@@ -173,6 +181,7 @@ def probes_of(
     budgets: Mapping[str, ExtraBudget],
     placements: Placements,
     coverage: CoverageCheck,
+    people: Mapping[str, PeopleCheck],
 ) -> Probing:
     def report(shard: str, fact: ProbeFact | Visited) -> None:
         if isinstance(fact, ProbeFact):
@@ -180,7 +189,8 @@ def probes_of(
         shared.facts.put_probe(fact)
 
     def is_up(shard: str) -> bool:
-        return any(client.attached for client in clients if client.canary.shard == shard)
+        has_session = any(client.attached for client in clients if client.canary.shard == shard)
+        return has_session and not people[shard].held_for
 
     run = ProbeRun(
         fleet.epoch,

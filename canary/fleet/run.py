@@ -27,8 +27,16 @@ from canary.fleet.extra.row_tests import RowTests
 from canary.fleet.extra.traffic import ExtraTraffic
 from canary.fleet.judging import JudgeTask
 from canary.fleet.nodes import Following
-from canary.fleet.parts import SharedParts, clients_of, placements_of, probes_of, trace_choice_of
+from canary.fleet.parts import (
+    SharedParts,
+    clients_of,
+    people_checks_of,
+    placements_of,
+    probes_of,
+    trace_choice_of,
+)
 from canary.fleet.paths import keep_measuring_paths
+from canary.fleet.people import DECISION_S
 from canary.fleet.placement.needs import Needs
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import ReportFact, keep_sending
@@ -101,7 +109,8 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
 
     # The tasks of each shard, the probes, and the judge's task.
     auditors = {shard: start_shard(fleet, shared, shard, clients, extra, nursery) for shard in fleet.drivers}
-    probes = probes_of(fleet, shared, clients, extra.budgets, placements, coverage)
+    people = people_checks_of(fleet, shared, clients)
+    probes = probes_of(fleet, shared, clients, extra.budgets, placements, coverage, people)
     nursery.start_soon(probes.listen)
     outputs += [probes.handlers, extra.handlers, needs.handlers, placements.handlers, *coverage.outputs]
     judging = JudgeTask(
@@ -120,7 +129,12 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     # The run itself.
     await _start_judging(fleet, judging, shared.control, following.path_reporter(put), nursery)
     await coverage.announce()
+    for check in people.values():
+        nursery.start_soon(check.run)
     await _wait_for_sessions(fleet, planned, following)
+    with trio.move_on_after(DECISION_S):
+        for check in people.values():
+            await check.wait_decided()
     await placements.start(nursery, Random(fleet.epoch))
     coverage.start(nursery)
     async with probes.running(nursery, fleet.stop):

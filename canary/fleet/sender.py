@@ -151,6 +151,7 @@ class Sender:
     calls `finish`. Meanwhile, other parts of the fleet steer the sender:
 
         extra.traffic     sets `throttle` and `is_suspect`, for extra heartbeats
+        people            sets `held_for`, to keep heartbeats from a room with people
         reserve           sets `rota`, for carriers
         users.visits      calls `lent_to`, for a guest
         placement.sends   reads `accepting_node`, and calls `reconnect` to move the sends to another node
@@ -180,6 +181,7 @@ class Sender:
         "accepted_in_a_row",
         "accepting_node",
         "due_at",
+        "held_for",
         "rota",
         "throttle",
         "user",
@@ -207,6 +209,8 @@ class Sender:
         self._bugs = bugs
         self._history = history
         self._limit = SendLimit()
+        self.held_for = ""
+        """Why no heartbeat may be sent. Empty if they may."""
 
         # When the next heartbeat is due. `start` sets the first values.
         self.due_at = inf
@@ -399,6 +403,8 @@ class Sender:
         if uses_own_account and not self._has_session():
             # A send to a node that is known to be down would measure its restart a second time.
             return _NO_SESSION
+        if self.held_for:
+            return _Skip(self.held_for, None)
         if uses_own_account and now < self._limit.held_until:
             return _PAUSED
         if now - heartbeat.due_at > gap_s / 2:

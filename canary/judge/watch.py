@@ -12,6 +12,7 @@ verdict, an alarm or a changed incident. The main path is:
 
     ProbeWatch          judges the other functions
     ListedNodes         opens a ticket for a node that keeps crashing, with the help of `Crashes`
+    PeopleTickets       opens a ticket if people are in the rooms of the heartbeats
     TooFewNodes         opens a ticket if the canaries reach fewer nodes than `min_nodes`
     BlindDetector       reports that a fault of the agent keeps it from testing
     AvailabilityMeter   counts the deliveries
@@ -51,6 +52,7 @@ from canary.events import (
     NodesListed,
     NodesReached,
     PathMeasured,
+    PeopleFound,
     ProbeFact,
     Received,
     Route,
@@ -80,6 +82,7 @@ from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSe
 from canary.judge.listed import ListedNodes
 from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
+from canary.judge.people import PeopleTickets
 from canary.judge.place.network import Paths
 from canary.judge.probes import ProbeWatch
 from canary.judge.probes.budget import detection_of_text
@@ -152,6 +155,7 @@ class Watch:
         self._users = UserWatch(config, planned, spare_users, owner)
         self._listed = ListedNodes(owner)
         self._too_few = TooFewNodes(owner)
+        self._people = PeopleTickets(owner)
         self._shard_facts = ShardFacts(config, canaries, self._shard_of, self._listed)
 
         self._pager = self._make_pager(config, detection, canaries, remote_senders, routes_by_shard)
@@ -210,6 +214,11 @@ class Watch:
     def trails(self) -> Mapping[IncidentId, Sequence[Trail]]:
         """The sessions to keep or replace for each open failure. The judge updates this mapping in place."""
         return self._owner.memory.trails
+
+    @property
+    def shards_with_people(self) -> Iterable[str]:
+        """The shards that have an open ticket about people in their rooms."""
+        return self._people.tickets.keys()
 
     def is_connect_in_doubt(self, shard: str) -> bool:
         """Return True if failed attempts to connect wait for a decision, are suspected, or have paged."""
@@ -316,6 +325,8 @@ class Watch:
         elif isinstance(fact, NodesListed):
             self._listed.observe(fact)
             self._owner.paths.observe_listed(fact)
+        elif isinstance(fact, PeopleFound):
+            self._people.observe(fact)
         elif isinstance(fact, PathMeasured):
             self._detector.observe_path(fact)
             self._owner.paths.observe(fact)
@@ -341,7 +352,7 @@ class Watch:
         self._resumed = []
         findings += self._pass_to_pager(self._ledger.advance_all(now))
         findings += self._follow_idle_shards(now) if self._remote.is_needed else ()
-        self._excuse_disabled_canaries()
+        self._excuse_missing_results()
         findings += self._pager.follow(self._users.release(now))
         findings += self._users.advance(now)
         while self._owner.replaced:  # failures of heartbeats that failing accounts now explain
@@ -382,8 +393,10 @@ class Watch:
         explained = {one for one in idle if self._pager.paging.get(one) or self._maintenance.covers(one)}
         return self._blind.observe_idle({one: self._idle_reasons[one] for one in idle}, explained, now)
 
-    def _excuse_disabled_canaries(self) -> None:
-        """Prevent the alarm `unmeasured` where this agent is at fault."""
+    def _excuse_missing_results(self) -> None:
+        """Prevent the alarm `unmeasured` where this agent is at fault, or sends nothing on purpose."""
+        for shard in self._people.held_shards:
+            self._detector.restart_measurement(shard)
         for canary in self._blind.disabled:
             if canary in self._shard_of:
                 self._detector.restart_measurement(self._shard_of[canary])

@@ -26,6 +26,7 @@ from canary.events import (
     NodeCoverage,
     Rate,
     RestartingNodes,
+    RoomPeople,
     Route,
     RowState,
     Rule,
@@ -59,7 +60,7 @@ def subject_word(incident: Incident) -> str:
             rows = (row for results in incident.measured for row in results.worst)
             is_late = any(row.kind is Kind.LATE and row.state is RowState.FAILING for row in rows)
             return "late" if is_late else "slow"
-        case FailingDelivery() | FailingFunction() | NodeCoverage():
+        case FailingDelivery() | FailingFunction() | NodeCoverage() | RoomPeople():
             return incident.kind_name
         case FailingUsers():
             return "accounts"

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.cli.actions.status import health_of
-from canary.events import NodeCoverage
+from canary.events import NodeCoverage, RoomPeople
 from canary.http.server import HttpResponse
 from canary.judge.spotcheck import Health
 from canary.outputs.briefing import briefing
@@ -150,6 +150,14 @@ def test_too_few_nodes_are_inconclusive_also_with_a_suspicion_or_their_ticket():
     ):
         status = replace(HEALTHY, state=state, incidents=incidents, lacks_nodes=True)
         assert health_of([AgentAnswer("x", status)]) is health
+
+
+@pytest.mark.parametrize(("state", "health"), [("ok", Health.HEALTHY), ("unknown", Health.INCONCLUSIVE)])
+def test_with_a_ticket_about_people_the_shards_decide(state, health):
+    ticket = replace(incident_changed().incident, people=RoomPeople(("general",), ("ada",), 1))
+    shards = tuple(replace(shard, state=state) for shard in HEALTHY.shards)
+    status = replace(HEALTHY, state="ticket", incidents=(ticket,), shards=shards)
+    assert health_of([AgentAnswer("x", status)]) is health
 
 
 def test_an_agent_with_a_failing_part_cannot_show_that_the_chat_is_healthy():

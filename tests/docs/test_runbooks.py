@@ -16,7 +16,7 @@ from tests.support.proving import ROOT
 
 RUNBOOKS = ROOT / "docs" / "runbooks"
 PAGES = sorted(path for path in RUNBOOKS.glob("*.md") if path.name != "index.md")
-OF_THE_WATCH = {"blind", "budget-burn", "bug", "canary-silent", "clock", "coverage-lost", "spool"}
+OF_THE_WATCH = {"blind", "budget-burn", "bug", "canary-silent", "clock", "coverage-lost", "people", "spool"}
 PARTS = ("Do now", "Likely causes", "Look closer")
 FAULTS = {
     fault.name: fault

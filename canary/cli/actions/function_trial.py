@@ -10,10 +10,12 @@ from socket import gethostname
 from canary.config import Config, Shard
 from canary.config.probes import function_of
 from canary.errors import UserError, innermost_errors
-from canary.events import Event, Probed
+from canary.events import Event, PeopleFound, Probed
 from canary.functions import LOGIN
+from canary.judge.people import PEOPLE_REMEDY
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction, check_functions
+from canary.lists import list_text
 from canary.plan import Plan, make_plan, spot_check
 
 
@@ -76,8 +78,8 @@ async def probe_once(
     """Probe these functions through each entry of `shard` as a spot check does.
 
     The names of its users and channels end with `suffix`.
-    An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit,
-    no function is judged. `say` gets the agent's own problems, such as a bug in the driver.
+    An idle session is idle only for a moment. If the chat rejects these users, the plan exceeds a limit, or
+    people would be notified, no function is judged. `say` gets the agent's own problems, such as a bug.
     """
     # Here because it loads the agent, and `canary config` needs only the plan.
     from canary.api.spot_check import SpotCheck, without_used_listener
@@ -89,5 +91,8 @@ async def probe_once(
     except* UserError as errors:
         reason = str(innermost_errors(errors)[0])
     else:
-        return check_functions(plan.probes, (event for event in events if isinstance(event, Probed)))
+        found = (event.people for event in events if isinstance(event, PeopleFound))
+        if (people := next((one for one in found if one and one.holds_heartbeats), None)) is None:
+            return check_functions(plan.probes, (event for event in events if isinstance(event, Probed)))
+        reason = f"each test message would reach {list_text(people.names)}; {PEOPLE_REMEDY}"
     return [CheckedFunction(shard.name, name, FunctionState.UNJUDGED, reason=reason) for name in names]

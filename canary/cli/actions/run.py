@@ -223,10 +223,11 @@ class _RunResult:
 
     @property
     def health(self) -> Health:
-        if self.incident or any(not one.coverage for one in self.open):
+        if self.incident or any(not one.is_about_setup for one in self.open):
             return Health.FAILING
         has_gap = any(map(forbids_green, self._gaps()))
-        if self.open or has_gap or any(map(why_not_green, self.reached.values())):
+        lacks_nodes = any(one.coverage for one in self.open)
+        if lacks_nodes or has_gap or any(map(why_not_green, self.reached.values())):
             return Health.INCONCLUSIVE
         if self.blind or self._no_longer_watched():
             return Health.INCONCLUSIVE
@@ -309,7 +310,7 @@ class _RunResult:
         )
 
     def _observe_incident(self, changed: IncidentChanged) -> None:
-        self.incident |= not changed.incident.coverage
+        self.incident |= not changed.incident.is_about_setup
 
     def _observe_probe(self, event: Probed) -> None:
         successes = [seen.failed is None for seen in event.observations if seen.is_judged]

@@ -15,7 +15,7 @@ from canary.cli.console import exit_with, output_console, print_json, run_main
 from canary.judge.spotcheck import Health
 from canary.outputs.console.status import status_parts
 from canary.outputs.console.terminal import WrappedText
-from canary.outputs.functions import OK, PAGE, SUSPECT
+from canary.outputs.functions import OK, PAGE, SUSPECT, TICKET
 from canary.outputs.status.client import AgentAnswer, ask_agents
 from canary.outputs.text import one_line
 from canary.outputs.web.ports import fallback_ports
@@ -77,8 +77,7 @@ def health_of(answers: list[AgentAnswer]) -> Health:
     an incident, and one with a part that a bug has interrupted.
     """
     statuses = [answer.status for answer in answers if answer.status is not None]
-    # A ticket about too few nodes shows no failure of the chat.
-    failures = [incident for status in statuses for incident in status.incidents if not incident.coverage]
+    failures = [one for status in statuses for one in status.incidents if not one.is_about_setup]
     if failures or any(status.state == PAGE for status in statuses):
         return Health.FAILING
     if len(statuses) < len(answers):
@@ -86,6 +85,9 @@ def health_of(answers: list[AgentAnswer]) -> Health:
     for status in statuses:
         functions_work = all(function.state == OK for function in status.functions)
         is_complete = functions_work and not (status.failing_parts or status.lacks_nodes)
-        if status.state not in (OK, SUSPECT) or not is_complete:
+        states = {status.state}
+        if status.state == TICKET and status.incidents and all(one.people for one in status.incidents):
+            states = {shard.state for shard in status.shards}
+        if not (states <= {OK, SUSPECT} and is_complete):
             return Health.INCONCLUSIVE
     return Health.HEALTHY

@@ -15,7 +15,7 @@
     removal.py       deletes old heartbeats
     access.py        tries the rooms at the start
     room_ids.py      finds a room by its name
-    members.py       warns of the people whom heartbeats may notify
+    members.py       reads the people whom heartbeats may notify
     limits.py        the rate limits
     recipe.py        a description that ships with canary, as a driver of its own
     guide/           the questions and the trial of `canary init`

@@ -37,7 +37,7 @@ from canary.drivers.custom.accounts import Accounts
 from canary.drivers.custom.attaching import Attacher, StepUnanswered
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import Description
-from canary.drivers.custom.history import read_by_frame, read_messages
+from canary.drivers.custom.history import read_by_frame, read_list, read_messages
 from canary.drivers.custom.messages import masked
 from canary.drivers.custom.remedy import SessionRemedy
 from canary.drivers.custom.room_ids import RoomIds
@@ -355,6 +355,21 @@ class Clients:
             messages = await read_by_frame(session, history, room, known)
             session.on_event = None
             return messages
+
+    async def read_members(self, canary: Canary, room: Room) -> tuple[list[Any], Values]:
+        """Return the members of a room, and the placeholders of the reader. Raises DriverError."""
+        assert self._description.members is not None
+        people = self._description.members.people
+        async with self._any_session(canary, room, needs_sender=False) as session:
+            connection = session.connection_to(room)
+            assert connection is not None
+            values = connection.values_in(room)
+            if people.step.method:
+                return await read_list(self.accounts, people, canary, values) or [], values
+            try:
+                return await read_by_frame(session, people, room, values), values
+            finally:
+                session.on_event = None
 
     async def read_old_messages(self, canary: Canary, room: Room, page: int) -> list[Any]:
         """Return a page of `old_messages`. Page 0 has the newest ones. Raises DriverError."""

@@ -1,6 +1,6 @@
 """Sends and looks up heartbeats on a described chat."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from math import inf
@@ -32,13 +32,14 @@ from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import Description
 from canary.drivers.custom.history import Page, page_of
 from canary.drivers.custom.limits import speedup_within
-from canary.drivers.custom.members import warn_of_members
+from canary.drivers.custom.members import people_in
 from canary.drivers.custom.messages import masked
 from canary.drivers.custom.probes import CustomProbes
 from canary.drivers.custom.removal import Removal
 from canary.drivers.custom.session import CustomSession
 from canary.drivers.exchanges import looking
 from canary.drivers.network import Network, through_first
+from canary.drivers.people import HeartbeatRooms
 from canary.drivers.tags import encode_text, tag_chars
 from canary.drivers.text import clean_name
 from canary.events import UNKNOWN, Canary, Heartbeat, HeartbeatId, ReportingHeartbeat
@@ -51,7 +52,7 @@ DELAYS_MAX = 2000
 
 
 class CustomDriver(CustomProbes):
-    """Implements `canary.drivers.Driver`, `EarlyConnection`, `ProbeDriver` and `HeartbeatRemoval`."""
+    """Implements `canary.drivers.Driver`, `EarlyConnection`, `ProbeDriver` and further interfaces."""
 
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
         self._shard, self._fleet, self._period_s = shard, fleet, period_s
@@ -67,6 +68,8 @@ class CustomDriver(CustomProbes):
             shard, self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
         )
         self._accounts = self._clients.accounts
+        self._members: dict[str, Canary] = {}
+        """The canaries that have had a session in the rooms, by name."""
         self._delays_s: dict[HeartbeatId, float] = {}
         """How long each slow heartbeat waited for its acceptance. Infinite for those that have none."""
         self._removal = Removal(
@@ -147,7 +150,6 @@ class CustomDriver(CustomProbes):
         try:
             async with self.attach(canary) as session:
                 await self._clients.try_overlap(session)
-                await warn_of_members(self._description, self._accounts, session)
         except (Unauthorized, WrongProtocol, Unreachable):
             raise
         except StepUnanswered as silence:
@@ -158,7 +160,23 @@ class CustomDriver(CustomProbes):
             self._accounts.require_unrefused_password(canary)
 
     def attach(self, canary: Canary) -> AbstractAsyncContextManager[CustomSession]:
+        if canary.member:
+            self._members[canary.name] = canary
         return self._clients.attach(canary, self._clients.rooms)
+
+    def heartbeat_rooms(self) -> HeartbeatRooms:
+        names, members = [str(room) for room in self._clients.rooms], self._description.members
+        if members is None:
+            return HeartbeatRooms(names)
+        return HeartbeatRooms(names, read_every_s=30.0, notifies=True, cost=members.cost)
+
+    async def people(self, asker: Canary) -> Mapping[str, Sequence[str]]:
+        """Implement `canary.drivers.people.RoomMembers`."""
+        found, canaries = {}, list(self._members.values())
+        for room in self._clients.rooms:
+            with self._clients.without_secrets(), looking(asker):
+                found[str(room)] = await people_in(self._description, self._clients, room, asker, canaries)
+        return found
 
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
         for step in self._description.send_steps:

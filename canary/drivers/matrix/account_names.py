@@ -18,7 +18,16 @@ def account_names(shard: Shard, canaries: Sequence[Canary]) -> Iterator[str]:
     has_list = shard.options["login"] == TOKENS and not shard.token_command
     for canary in canaries:
         name, token = listed_token(shard, canary.name) if has_list else (canary.name, "")
-        if parts := SYNAPSE_TOKEN.fullmatch(token):
-            with suppress(ValueError):
-                name = b64decode(parts["user"] + "==").decode()
-        yield name
+        yield _user_of(token) or name
+
+
+def listed_users(shard: Shard) -> Iterator[str]:
+    """Yield the users of all tokens in the shard's secret that name theirs."""
+    return filter(None, map(_user_of, shard.secret.reveal().split()))
+
+
+def _user_of(token: str) -> str:
+    if parts := SYNAPSE_TOKEN.fullmatch(token):
+        with suppress(ValueError):
+            return b64decode(parts["user"] + "==").decode()
+    return ""

@@ -29,13 +29,14 @@ from canary.drivers import (
     Unauthorized,
     WrongProtocol,
 )
-from canary.drivers.authors import FirstAuthors
+from canary.drivers.authors import FirstAuthors, regions_of
 from canary.drivers.calls import CALL_S, Calls, decode_acknowledgement
 from canary.drivers.channels import ask_each, channel_of
 from canary.drivers.codes import code_of
 from canary.drivers.logins import LoginPolicy, TooManyLogins
+from canary.drivers.matrix.account_names import listed_users
 from canary.drivers.matrix.address import find_homeserver
-from canary.drivers.matrix.admission import RoomPlan
+from canary.drivers.matrix.admission import KEEPER, RoomPlan
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.federation.keys import PAIRS
 from canary.drivers.matrix.federation.pairs import COPY_OF, node_of_sender, room_between, rooms_of_node
@@ -46,6 +47,7 @@ from canary.drivers.matrix.probes import MatrixProbes
 from canary.drivers.matrix.purge import purge_rooms
 from canary.drivers.matrix.rooms import at_once, in_turn
 from canary.drivers.net.tracing import default_span, stage
+from canary.drivers.people import HeartbeatRooms
 from canary.drivers.polls import PolledNodes
 from canary.drivers.silence import answer_or_silence
 from canary.drivers.text import clean_name
@@ -146,6 +148,25 @@ class MatrixDriver(MatrixProbes):
                 rooms.add(room)
         own = {member.name for member in accounts}
         await purge_rooms(account, sorted(rooms), own, before_wall, self._cleanup_pace)
+
+    def heartbeat_rooms(self) -> HeartbeatRooms:
+        return HeartbeatRooms(self._shard.channels, read_every_s=60.0, notifies=False)  # they are notices
+
+    async def people(self, asker: Canary) -> Mapping[str, Sequence[str]]:
+        """Implement `canary.drivers.people.RoomMembers`."""
+        account, found = self._account(asker), {}
+        own = {one.name for one in self._accounts.values()}
+        listed = set(listed_users(self._shard))
+        for channel, room in list(account.rooms.items()):
+            users = {
+                user: user[1:].partition(":")[0] for user in await account.members(room) if user not in own
+            }
+            found[channel] = [
+                clean_name(user)
+                for user, name in users.items()
+                if not (regions_of(name) or name.startswith(KEEPER) or name in listed)
+            ]
+        return found
 
     async def close_user(self, user: Canary) -> None:
         await self._calls.close_idle(user)

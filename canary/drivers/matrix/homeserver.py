@@ -205,6 +205,10 @@ class Account(MatrixLogin):
             return False
         return decode_success(response, dict, self.shard).get("join_rule") == "public"
 
+    async def members(self, room: str) -> list[str]:
+        response = await self._attach("GET", f"/rooms/{quote(room)}/joined_members")
+        return list(decode_success(response, _Members, self.shard).joined)
+
     async def state(self, room: str) -> list[RoomState]:
         response = await self._attach("GET", f"/rooms/{quote(room)}/state")
         return decode_success(response, list[RoomState], self.shard)
@@ -564,6 +568,10 @@ class _Page(msgspec.Struct):
 
 class _Room(msgspec.Struct):
     room_id: str
+
+
+class _Members(msgspec.Struct):
+    joined: dict[str, msgspec.Raw]
 
 
 class _Alias(msgspec.Struct):

@@ -1,6 +1,6 @@
 """Sends and looks up heartbeats on Stream Chat."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from math import ceil, inf
 from typing import Any
@@ -15,11 +15,13 @@ from canary.drivers import (
     Accepted,
     Found,
 )
+from canary.drivers.authors import regions_of
 from canary.drivers.calls import decode_acknowledgement, decode_found
 from canary.drivers.channels import by_channel, channel_of
 from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.net.tracing import default_span
 from canary.drivers.network import Network
+from canary.drivers.people import HeartbeatRooms
 from canary.drivers.stream.answers import ChannelStates, MessageAnswer
 from canary.drivers.stream.api import (
     CHAT,
@@ -34,13 +36,14 @@ from canary.drivers.stream.api import (
     problem_of,
 )
 from canary.drivers.stream.cleanup import Truncation
-from canary.drivers.stream.client import CHANNELS_MAX, FEW_CHANNELS, Hello, channels_query
+from canary.drivers.stream.client import CHANNELS_MAX, FEW_CHANNELS, NO_MESSAGES, Hello, channels_query
 from canary.drivers.stream.probes import StreamProbes
 from canary.drivers.stream.session import (
     StreamSession,
     heartbeat_in,
     recogniser,
 )
+from canary.drivers.text import clean_name
 from canary.drivers.websocket import (
     DatedConnection,
 )
@@ -92,6 +95,23 @@ class StreamDriver(StreamProbes):
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
         """Implement `canary.drivers.FurtherUsers`."""
         await self._client.add_members(users, creator, self._shard.channels)
+
+    def heartbeat_rooms(self) -> HeartbeatRooms:
+        # The reads are rare, because Stream bills queries of channels separately.
+        cost = "Each one counts as unread for them."
+        return HeartbeatRooms(self._shard.channels, read_every_s=600.0, notifies=True, cost=cost)
+
+    async def people(self, asker: Canary) -> Mapping[str, Sequence[str]]:
+        """Implement `canary.drivers.people.RoomMembers` with the first 100 members of each channel."""
+        found = {}
+        for batch in batches(self._shard.channels, CHANNELS_MAX):
+            await self._wait_turn_without_secret(asker, None)
+            query = channels_query(batch) | {"state": True, "watch": False} | NO_MESSAGES
+            response = await self._api.look(asker, post("/channels", query))
+            for state in decode_found(response, ChannelStates, CHAT).channels:
+                others = (name for name in state.member_ids if not regions_of(name))
+                found[clean_name(state.channel.cid)] = [*map(clean_name, others)]
+        return found
 
     async def close_user(self, user: Canary) -> None:
         await self._api.close_idle(user)

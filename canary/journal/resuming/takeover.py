@@ -123,6 +123,7 @@ def take_over(
     retests.begin(incidents, say)
     if (worked_before := worked.knows_chat) is None:
         worked_before = reader.attempt("the last session", reader.worked_before, False)
+    worked.keep_used_rooms(plan, worked_before)
     return Takeover(
         incidents=incidents,
         heartbeats=reader.attempt("the unsettled heartbeats", partial(reader.heartbeats, incidents), ()),

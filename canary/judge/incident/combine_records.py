@@ -94,6 +94,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "users": lambda records: _most_users(records.present),
     "restarting": lambda records: _all_nodes(record.restarting for record in records.present),
     "coverage": lambda records: _smallest_coverage(records.present),
+    "people": lambda records: next((record.people for record in records.present if record.people), None),
     # Which deploys and builds are suspected
     "deploys": lambda records: first_deploys(records.all),
     "rollout": lambda records: _likeliest_rollout(records.all),

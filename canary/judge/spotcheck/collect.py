@@ -15,6 +15,7 @@ from canary.events import (
     Event,
     Labels,
     NodesReached,
+    PeopleFound,
     Probed,
     Rate,
     Received,
@@ -71,6 +72,7 @@ def judge_spot_check(
     calls = [event for event in of_type(events, Tried) if event.error and not event.excused]
     refusals, endings = _interruptions(events)
     skipped = of_type(events, Skipped)
+    found_people = (event.people for event in of_type(events, PeopleFound))
     last_sent_at = max((event.at for event in of_type(events, Sent)), default=-inf)
     return SpotCheckResult(
         closed=list(closed.values()),
@@ -93,6 +95,7 @@ def judge_spot_check(
         min_nodes=min_nodes,
         reached={event.shard: event for event in of_type(events, NodesReached)},
         unready=_unready_senders(skipped, attempts),
+        people=[people for people in found_people if people and people.holds_heartbeats],
     )
 
 

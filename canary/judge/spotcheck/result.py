@@ -37,6 +37,7 @@ from canary.events import (
     Oracle,
     Pattern,
     Rate,
+    RoomPeople,
     Settled,
     Stalled,
     Tried,
@@ -116,6 +117,8 @@ class SpotCheckResult:
     """For each shard, the fleet's last report of the nodes that the canaries have reached."""
     unready: Sequence[CanaryName] = ()
     """Senders that skipped a heartbeat before their first attempt to connect had ended."""
+    people: Sequence[RoomPeople] = ()
+    """For each shard on which nothing was sent because of them, the people in its rooms."""
 
     # --- what was observed
 

@@ -80,6 +80,8 @@ class StandingKeys:
         """Return the keys for a page, the usual one first. Empty if no test of the plan could end it."""
         if notice.incident is None:
             return [key_of_agent(self._origin, notice.subject)]
+        if notice.incident.people:
+            return []
         function = COVERAGE if notice.incident.coverage else notice.function
         tests = (_Test(shard, function, notice.is_ticket) for shard in sorted(notice.shards))
         return next((_with_spares([self._keys[test]]) for test in tests if test in self._keys), [])

@@ -50,6 +50,7 @@ class Remedy(Word):
     TEST_OLD_CLIENT = "test-old-client"
     CHECK_TEST_CLIENTS = "check-test-clients"
     REACH_MORE_NODES = "reach-more-nodes"
+    REMOVE_PEOPLE = "remove-people"
     CHECK_PROXY = "check-proxy"
     AWAIT_TESTS = "await-tests"
     READ_CHAT_LOGS = "read-chat-logs"
@@ -80,6 +81,8 @@ class Findings(NamedTuple):
     """The nodes that keep restarting; empty if they have no names. None if no node does."""
     coverage: NodeCoverage | None = None
     """Set in the ticket for too few tested nodes."""
+    has_people: bool = False
+    """True in the ticket for people in the rooms of the heartbeats."""
     unobserved: Unobserved | None = None
     """Set if the incident is closed without proof."""
     unreached: tuple[str, ...] = ()

@@ -1,6 +1,7 @@
 """Words an `Advice` as the line of a briefing that begins with `Next:`."""
 
 from canary.judge.coverage import remedy_text
+from canary.judge.people import PEOPLE_REMEDY
 from canary.outputs.briefing.advice import Advice, Findings, Remedy
 from canary.outputs.briefing.functions import function_wording
 from canary.outputs.briefing.next_step import advice_without_rollout
@@ -41,6 +42,7 @@ WORDS = {
     Remedy.TEST_OLD_CLIENT: "check a client that has stayed connected, or make all clients reconnect",
     Remedy.CHECK_TEST_CLIENTS: "check that the test clients can connect and send",
     Remedy.REACH_MORE_NODES: "",  # `remedy_text` has the words
+    Remedy.REMOVE_PEOPLE: PEOPLE_REMEDY,
     Remedy.CHECK_PROXY: "check the proxy in front of the chat, and whether each node accepts connections",
     Remedy.AWAIT_TESTS: "wait for canary's next message, which shows whether removing {names} has helped",
     Remedy.READ_CHAT_LOGS: "read the chat's logs from when this began, and find what changed then",

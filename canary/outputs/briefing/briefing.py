@@ -167,6 +167,10 @@ def _before_text(incident: Incident, shown_s: float) -> str:
 
 
 def _where_text(incident: Incident, place: Place, with_builds: bool) -> str:
+    if people := incident.people:
+        more = f" and {people.count - len(people.names)} more" if people.count > len(people.names) else ""
+        names = ", ".join(names_text([name]) for name in people.names) + more
+        return f"Where: in {names_text(people.rooms)}. Members besides canary: {names}."
     if coverage := incident.coverage:
         return f"Where: only {names_text(coverage.nodes)} reached. A failure elsewhere would not be noticed."
     return place_text(place, incident.has_stopped, with_builds)
@@ -202,6 +206,7 @@ def findings_of(incident: Incident) -> Findings:
         is_rate_limited=first_part.is_rate_limited,
         restarting=named_restarting if incident.restarting else None,
         coverage=incident.coverage,
+        has_people=incident.people is not None,
         unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
         has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),

@@ -24,6 +24,7 @@ from canary.events import (
     Kind,
     NodeCoverage,
     RestartingNodes,
+    RoomPeople,
     RowState,
     Scope,
     Unobserved,
@@ -124,6 +125,10 @@ def _symptom(incident: Incident) -> str:
         case RestartingNodes(names=nodes):
             verb = in_tense(agreeing("[keeps|kept]", "[keep|kept]", nodes), is_over)
             return f"{names_text(nodes)} {verb} dropping out and coming back"
+        case RoomPeople(holds_heartbeats=True):
+            return in_tense("canary [tests|tested] nothing, because people would be notified", is_over)
+        case RoomPeople():
+            return in_tense("people [get|got] canary's test messages", is_over)
         case NodeCoverage(nodes=nodes, min_nodes=min_nodes):
             return in_tense(f"canary [tests|tested] only {len(nodes)} of at least {min_nodes} nodes", is_over)
         case _:

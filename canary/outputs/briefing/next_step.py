@@ -41,6 +41,7 @@ def _error_step(error_class: ErrorClass, action: Remedy) -> Step:
 
 
 STEPS = (
+    Step("people are in canary's rooms", Remedy.REMOVE_PEOPLE, lambda findings: findings.has_people),
     Step(
         "canary reaches too few nodes",
         Remedy.REACH_MORE_NODES,

@@ -34,6 +34,7 @@ from canary.events import (
     Rate,
     RestartingNodes,
     ResultRow,
+    RoomPeople,
     RowState,
 )
 from canary.judge.record.results.leading import leading_row
@@ -100,7 +101,7 @@ def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
         case FailingUsers(names=names, total=total):
             text = _with_error(f"{len(names)} of {total} failed", None, incident.reason)
             return (*briefing_rows(rows), BriefingRow("users", RowState.FAILING, text, total, len(names)))
-        case RestartingNodes() | NodeCoverage():
+        case RestartingNodes() | NodeCoverage() | RoomPeople():
             return ()
         case _:
             assert_never(subject)

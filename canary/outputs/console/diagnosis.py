@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from canary.events import ORACLE_TEXTS, Activity, Detached, HeartbeatId, Kind, NodeCoverage, Scope
 from canary.judge.coverage import NO_CROSSING, ONE_ACCOUNT, ONE_NODE_HINT, gap_text, gaps_clause, remedy_text
 from canary.judge.ledger.calls import CALL_RULES
+from canary.judge.people import PEOPLE_REMEDY
 from canary.judge.probe_results import FunctionState
 from canary.judge.record.results.leading import leading_row
 from canary.judge.record.results.rows import ACTIVITIES
@@ -246,6 +247,9 @@ def _coverage_step(result: SpotCheckResult, gap: NodeCoverage, follow_up: Follow
 
 def _unjudged_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
     mend = f"Next: mend that, and check again: {follow_up.again}"
+    if people := next(iter(result.people), None):
+        headline = f"Nothing was sent in {names_text(people.rooms)}, because people there would be notified."
+        return Diagnosis(CheckBriefing(headline, f"Next: {PEOPLE_REMEDY}."))
     if result.troubles:
         return Diagnosis(CheckBriefing(f"{_troubles_text(result)}.", mend))
     if result.is_interrupted:

@@ -20,6 +20,7 @@ from canary.events import (
     Incident,
     NodeCoverage,
     RestartingNodes,
+    RoomPeople,
     trace_id,
 )
 from canary.outputs.briefing import briefing
@@ -125,6 +126,8 @@ def _onset_and_end(incident: Incident) -> tuple[str, str]:
     match subject := incident.subject:
         case NodeCoverage():
             return "too few nodes were reached", "too few nodes were reached for the last time"
+        case RoomPeople():
+            return "people were found in a room", "canary stopped reporting them"
         case RestartingNodes():
             return "a node restarted for the first time", "a node restarted for the last time"
         case FailingDelivery() | FailingFunction() | FailingUsers():

@@ -81,7 +81,7 @@ def level_report(
         is_wanted = not only or any(shard in only for shard in incident.shards)
         if (
             is_wanted
-            and not incident.coverage
+            and not incident.is_about_setup
             and incident.onset_wall < span.end_wall
             and (incident.ended_wall or inf) >= span.begin_wall
         ):

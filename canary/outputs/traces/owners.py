@@ -114,7 +114,7 @@ class Owners:
     @cached_property
     def _owners(self) -> list[_Owner]:
         incidents = self._journal.incidents(since_wall=self._since_wall)
-        failures = [incident for incident in incidents if not incident.coverage]
+        failures = [incident for incident in incidents if not incident.is_about_setup]
         return [_Owner(one.id, one.only(part)) for one in failures for part in one.by_function]
 
     def marked(self, trace: Sequence[ReadableSpan]) -> list[ReadableSpan]:

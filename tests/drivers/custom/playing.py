@@ -1,6 +1,6 @@
 """Runs a whole fleet against a stand-in of `products.py`, in virtual time."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from random import Random
@@ -11,7 +11,8 @@ from trio.testing import memory_stream_pair
 
 from canary.config import Config, parse
 from canary.drivers.plugins import Drivers
-from canary.events import Event, IncidentId
+from canary.events import Event, Incident, IncidentId
+from canary.events.fleet_memory import FleetMemory
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import watch_of
 from canary.plan import make_plan
@@ -67,6 +68,8 @@ async def play(
     regions: tuple[str, ...] = (),
     seed: int = 1,
     probe_rounds: int | None = None,
+    memory: FleetMemory | None = None,
+    carried: Sequence[Incident] = (),
 ) -> tuple[list[Event], list[str]]:
     """Run one agent until `timeline` returns. Return its events and the lines that it has printed."""
     events, said, stop, random = list[Event](), list[str](), trio.Event(), Random(seed)
@@ -82,7 +85,7 @@ async def play(
         driver = await stack.enter_async_context(Drivers().open(shard, config.fleet, period_s, network))
         nursery.start_soon(play_and_stop)
         offset_s = network.wall() - trio.current_time()
-        watch = watch_of(plan, offset_s, lambda wall: IncidentId(f"{wall:.0f}"))
+        watch = watch_of(plan, offset_s, lambda wall: IncidentId(f"{wall:.0f}"), carried)
         drivers = {shard.name: driver}
         await run_fleet(
             Fleet(
@@ -96,6 +99,7 @@ async def play(
                 network,
                 stop=stop,
                 say=said.append,
+                memory=memory or FleetMemory(),
             )
         )
         await stack.aclose()

@@ -131,14 +131,13 @@ def driver_on(chat, network, config):
     return open_driver(config.shards[0], "drill", 1.0, network)
 
 
-@pytest.mark.parametrize("name", ["mattermost", "rocketchat", "open-webui"])
-async def test_the_other_members_are_named_before_any_message(odd, autojump_clock, caplog, name):
+@pytest.mark.parametrize("name", ["mattermost", "rocketchat", "open-webui", "tinode"])
+async def test_the_people_in_a_room_are_read_without_a_message(odd, autojump_clock, name):
     chat, config = STAND_INS[name](), recipe(name)
     for chat.people in ((), ("ada", "bob")):
         async with driver_on(chat, odd, config) as driver:
             await driver.prepare([ONE])
-    cost = config.shards[0].driver.description.members.cost
-    assert caplog.messages == [f"All test messages in `{ROOM}` also reach ada and bob. {cost}"]
+            assert await driver.people(ONE) == {ROOM: list(chat.people)}
     assert not chat.messages
 
 

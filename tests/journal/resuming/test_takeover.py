@@ -15,6 +15,7 @@ from canary.agent import Agent, run_agent
 from canary.config import Alerts, Destination, Secret, parse
 from canary.drivers.plugins import Drivers
 from canary.events import Availability, Change, Heartbeat, IncidentChanged, Kind, Occasion, Phase, Sent
+from canary.events.fleet_memory import EVERY_ROOM
 from canary.journal import follow
 from canary.journal.clock.history import CLOCK_NOTE
 from canary.journal.resuming.notes import SET_ASIDE_NOTE
@@ -112,6 +113,11 @@ def test_a_journal_of_format_8_opens_whole_and_is_resumed(path):
             for read in (journal.heartbeats_after, journal.probes_after, journal.transitions_after)
         ]
     assert list(map(len, rows)) == [27, 10, 9]
+
+
+def test_the_rooms_are_used_in_a_journal_without_their_record_and_new_in_an_empty_one(path, tmp_path):
+    assert start(path)[0].memory.rooms == {shard.name: {EVERY_ROOM} for shard in CONFIG.shards}
+    assert start(tmp_path / "empty.sqlite")[0].memory.rooms == {}
 
 
 @pytest.mark.parametrize("number", [3, 6])

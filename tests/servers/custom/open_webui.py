@@ -58,5 +58,5 @@ class OpenWebUi(Stack):
         nodes = ", ".join(f'{name} = "{url}"' for name, url in self.urls.items())
         return (
             f'[shards.chat]\ndriver = "open-webui"\nnodes = {{ {nodes} }}\n'
-            f'user = "{ACCOUNT}"\nsecret_env = "CHAT_SECRET"\nroom = "{self.room}"\n'
+            f'user = "{ACCOUNT}"\nsecret_env = "CHAT_SECRET"\nroom = "{self.room}"\nallow_people = true\n'
         )

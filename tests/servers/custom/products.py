@@ -169,6 +169,7 @@ class Tinode(Product):
                 answer = json.loads(ada.recv(HANG_S))["ctrl"]
                 assert answer["code"] < 300, answer
         self.options += ["--api-key", self.api_key, "--set", f"room={answer['topic']}"]
+        self.options.insert(0, "--set=allow_people=true")
 
 
 class Nakama(Product):

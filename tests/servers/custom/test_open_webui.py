@@ -28,6 +28,7 @@ def chat(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OpenWebUi]:
 def test_init_writes_a_healthy_configuration(chat: OpenWebUi, tmp_path: Path):
     path = tmp_path / "regions.toml"
     answers = ["--set", f"user={ACCOUNT}", "--set", f"room={chat.room}", "--secret-env", "CHAT_SECRET"]
+    answers += ["--set", "allow_people=true"]
     for words in (["init", chat.urls["n1"], "--driver", "open-webui", *answers], ["check"]):
         done = canary(*words, "--config", path, within_s=300, secret=chat.secret, CHAT_SECRET=chat.secret)
         assert done.code == 0, done

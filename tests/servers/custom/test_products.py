@@ -39,7 +39,6 @@ def running(kind: type[Product], folder: Path) -> Iterator[Product]:
             chat.create_group()
         done = run(chat, "init", *chat.addresses, *chat.options)
         assert done.code == 0, done
-        assert ("also reach Ada." in done.stderr) == (kind is Tinode), done
         yield chat
 
 
@@ -118,7 +117,7 @@ def test_ergo_lists_no_channel_of_canary_and_shows_the_members_of_a_given_one(tm
         settings = "--set=room=#ops", "--set=min_nodes=1"
         check = partial(run, chat, "check", *chat.addresses, *chat.options, *settings)
         done = check()
-        assert (done.code, "also reach ada." in done.stderr) == (0, True), done.stdout + done.stderr
+        assert (done.code, "would reach ada;" in " ".join(done.stderr.split())) == (3, True), done
         ask("MODE #ops +i", "MODE #ops")
         done = check()
         assert (done.code, "check `room`" in " ".join(done.stderr.split())) == (2, True), done
