@@ -198,8 +198,8 @@ def stock_ejabberd(
         yield server
 
 
-def shard_of(server: Stock, rooms: str = "") -> Shard:
-    options = {"domain": server.domain, "rooms": rooms}
+def shard_of(server: Stock, rooms: str = "", archive: str = "always") -> Shard:
+    options = {"domain": server.domain, "rooms": rooms, "archive": archive}
     return Shard("stock", "here", CAPABILITIES, options, Secret(PASSWORD), "canary:stock", ())
 
 

@@ -5,8 +5,9 @@ import re
 import ssl
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,13 @@ import trio
 import trustme
 from msgspec import structs
 
+from canary.config import Shard
 from canary.drivers import LookFailed, Unauthorized
 from canary.drivers.network import Sockets
 from canary.drivers.xmpp import CAPABILITIES, open_driver
+from canary.drivers.xmpp.accounts import XmppAccounts
+from canary.drivers.xmpp.extensions import configure_rooms, join_rooms, room_of
+from canary.drivers.xmpp.xmlstream import StanzaError
 from canary.events import Canary, CanaryName, Stamp
 from tests.servers.fleet import FULL, fleet_on, is_page, watching
 from tests.servers.functions import listing, not_working, switched_off, watch_healthy
@@ -94,6 +99,7 @@ url = "{server.websocket}"
 min_nodes = 1
 secret_env = "XMPP"
 ca_file = "{authority}"
+archive = "always"
 """
 MUTE = """
 > for _, session in pairs(prosody.full_sessions) do
@@ -155,13 +161,96 @@ async def test_a_room_archives_what_is_sent_to_it(server: Stock, network: Socket
     assert found.ids == {sent.id}
 
 
+async def test_by_default_nothing_goes_into_the_small_archive_of_ejabberd(server: Stock, network: Sockets):
+    (canary,) = new_canaries(1, server.websocket)
+    for rooms in ("", f"conference.{server.domain}"):
+        async with open_driver(shard_of(server, rooms, "auto"), "drill", 1.0, network) as driver:
+            await driver.prepare([canary])
+            async with driver.attach(canary) as session:
+                accepted = await driver.send(canary, sent := beat(canary))
+                with trio.fail_after(HANG_S):
+                    assert (await anext(session.receipts())).heartbeat == sent.id
+        async with open_driver(shard_of(server, rooms), "drill", 1.0, network) as driver:
+            await driver.prepare([canary])
+            async with driver.attach(canary):
+                await driver.send(canary, later := beat(canary))
+                found = await driver.stored(canary, [sent, later])
+        is_small = server.domain == "ejabberd.test"
+        assert found.ids == ({later.id} if is_small else {sent.id, later.id})
+        assert ("SQL database" in accepted.remark) is is_small
+
+
+def test_a_check_is_healthy_with_the_default_for_the_archive(
+    server: Stock, authority: trustme.CA, tmp_path: Path
+):
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    config = REGIONS.format(server=server, authority=tmp_path / "ca.pem")
+    (tmp_path / "regions.toml").write_text(config.replace('archive = "always"', ""))
+    done = proving.canary("check", "--region", "eu", cwd=tmp_path, XMPP=PASSWORD)
+    assert done.code == 0, done
+
+
+def in_new_rooms(server: Stock) -> Shard:
+    return replace(shard_of(server, f"conference.{server.domain}"), channel=f"canary:r{time.time_ns():x}")
+
+
+def member(server: Stock, region: str) -> Canary:
+    return structs.replace(new_canaries(1, server.websocket)[0], name=f"{region}-at-{time.time_ns():x}")
+
+
+@asynccontextmanager
+async def visit(shard: Shard, user: Canary, network: Sockets) -> AsyncIterator[None]:
+    """Stay in the shard's rooms without a password. A new one stays open to all."""
+    accounts = XmppAccounts(shard, network)
+    await accounts.create_if_missing(user.url, user.name)
+    async with accounts.connected(user.url) as connection:
+        stream = await (await accounts.log_in(connection, user.url, user.name)).bind(resumable=False)
+        stream.listen(lambda *_: None)
+        rooms = [room_of(channel, shard.options["rooms"]) for channel in shard.channels]
+        await configure_rooms(stream, await join_rooms(stream, rooms, user.name), {"persistentroom": "1"})
+        yield
+
+
+@pytest.mark.parametrize("is_earlier", [False, True], ids=["new", "open to all"])
+async def test_canarys_rooms_refuse_a_stranger_and_admit_another_agent(
+    server: Stock, network: Sockets, is_earlier: bool
+):
+    shard, creator = in_new_rooms(server), member(server, "here")
+    if is_earlier:
+        async with visit(shard, creator, network):
+            pass
+    for canary in (creator, member(server, "far")):
+        async with open_driver(shard, "drill", 1.0, network) as driver:
+            await driver.prepare([canary])
+            async with driver.attach(canary):
+                assert not any((await driver.people(canary)).values())
+    with pytest.RaisesGroup(
+        pytest.RaisesExc(StanzaError, match="not-authorized"), allow_unwrapped=True, flatten_subgroups=True
+    ):
+        async with visit(shard, *new_canaries(1, server.websocket), network):
+            pass
+
+
+async def test_a_persons_room_stays_open_and_its_occupants_are_reported(server: Stock, network: Sockets):
+    shard, canary, (ada, bob) = (
+        in_new_rooms(server),
+        member(server, "here"),
+        new_canaries(2, server.websocket),
+    )
+    async with visit(shard, ada, network), open_driver(shard, "drill", 1.0, network) as driver:
+        await driver.prepare([canary])
+        async with visit(shard, bob, network), driver.attach(canary):
+            found = await driver.people(canary)
+    assert [sorted(names) for names in found.values()] == [[ada.name, bob.name]] * 2
+
+
 WITHOUT_ROOMS = [name for name, support in CAPABILITIES.functions.items() if not support.needs_key]
 
 
 def probing(server: Stock, authority: trustme.CA, has_rooms: bool) -> tuple[str, dict[str, str]]:
     """Return a configuration with all functions, and its environment."""
     authority.cert_pem.write_to_path(ca_file := server.place / "ca.pem")
-    keys = {"domain": server.domain, "ca_file": str(ca_file)}
+    keys = {"domain": server.domain, "ca_file": str(ca_file), "archive": "always"}
     keys |= {"rooms": f"conference.{server.domain}"} if has_rooms else {}
     config = watching(
         "xmpp",

@@ -28,6 +28,7 @@ from canary.drivers.xmpp.driver import XmppDriver, account_names
 from canary.drivers.xmpp.extensions import is_on_other_server
 from canary.drivers.xmpp.probe_session import MATCHERS
 from canary.drivers.xmpp.probes import GAPS, HANDLERS, SUPPORT
+from canary.drivers.xmpp.small_archive import ALWAYS, AUTO
 from canary.drivers.xmpp.tcp import PORTS, SCHEMES
 from canary.events import Oracle, Topology
 
@@ -63,6 +64,13 @@ CAPABILITIES: Capabilities = Capabilities(
         Option("domain", "The domain of the test clients' accounts.", is_host=True),
         Option(
             "rooms", "The domain of the server's group chats. Without it test clients talk one to one.", ""
+        ),
+        Option(
+            "archive",
+            "`auto` keeps canary's messages out of an archive of ejabberd that shows no SQL database, "
+            "because they would fill it. Write `always` if it has one.",
+            AUTO,
+            choices=(AUTO, ALWAYS),
         ),
     ),
     initial_period_s=5,  # ejabberd and prosody limit the bytes of a client: docs/howto/xmpp.md

@@ -1,7 +1,7 @@
 """Opens the sessions of canaries on XMPP, and sends and looks up heartbeats."""
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
@@ -30,7 +30,7 @@ from canary.drivers import (
     SessionEnded,
     Unauthorized,
 )
-from canary.drivers.authors import FirstAuthors
+from canary.drivers.authors import FirstAuthors, regions_of
 from canary.drivers.calls import CALL_S, JUNK
 from canary.drivers.channels import ask_each, channel_of
 from canary.drivers.codes import RATE_LIMIT, REFUSED_BY_CHAT
@@ -39,8 +39,10 @@ from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.stopwatch import own_turn, own_wait
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, through_first
+from canary.drivers.people import HeartbeatRooms
 from canary.drivers.text import clean_name
 from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, logging_in
+from canary.drivers.xmpp import small_archive
 from canary.drivers.xmpp.extensions import (
     ARCHIVE,
     FORWARD,
@@ -60,6 +62,13 @@ from canary.drivers.xmpp.extensions import (
 )
 from canary.drivers.xmpp.probes import XmppProbes
 from canary.drivers.xmpp.rate import ByteRateLimit, measure_limit
+from canary.drivers.xmpp.rooms import (
+    WRONG_PASSWORD,
+    is_unprotected,
+    private_settings,
+    protect_own,
+    room_password,
+)
 from canary.drivers.xmpp.xmlstream import (
     CLIENT,
     LostStream,
@@ -104,8 +113,14 @@ as they need without it.
 
 A report makes a heartbeat of average size longer by a tenth, and by half while many heartbeats fail.
 """
+PEOPLE_MAX = 100
+"""The most people that a session remembers in its rooms."""
 NOT_PERMITTED = ("forbidden", "not-allowed", "not-authorized")
 """The error conditions with which a server refuses a search to this user."""
+
+
+class WrongRoomPassword(AttachError):
+    """Raised when a room has another password than that which follows from the shard's secret."""
 
 
 class XmppDriver(XmppProbes):
@@ -122,6 +137,7 @@ class XmppDriver(XmppProbes):
         rooms = shard.options["rooms"]
         self._rooms = {channel: room_of(channel, rooms) for channel in shard.channels if rooms}
         """Channel -> address of its room. Empty if canaries talk one to one."""
+        self._password = room_password(shard)
         self.speedup_max = inf
         """How many times as often as usual a canary may send while a failure is suspected.
 
@@ -135,6 +151,8 @@ class XmppDriver(XmppProbes):
         self._sessions: dict[tuple[CanaryName, str], list[XmppSession]] = {}
         """By user and address: the sessions that receive heartbeats, oldest first."""
         self._lost: dict[CanaryName, LostStream] = {}
+        self._people_of_lost: dict[CanaryName, set[tuple[str, str]]] = {}
+        """`XmppSession.people` of the lost streams. A room does not repeat them to a resumed one."""
         self._remark: str | None = None
         """The warning that the server keeps no archive. Empty once the operator has it."""
         self._turns: dict[str, _ArchiveTurns] = {}
@@ -213,10 +231,41 @@ class XmppDriver(XmppProbes):
         maker = next((canary for canary in canaries if canary.member and canary.url == url), None)
         if maker is None:
             return
-        rooms = list(self._rooms.values())
+        rooms, members = list(self._rooms.values()), [canary for canary in canaries if canary.member]
         for first in range(0, len(rooms), NEW_ROOMS_MAX):
-            async with self._open_session(maker, receives=True, only=rooms[first : first + NEW_ROOMS_MAX]):
-                pass
+            some = rooms[first : first + NEW_ROOMS_MAX]
+            try:
+                async with self._open_session(maker, receives=True, only=some) as session:
+                    with logging_in(url):
+                        unprotected = await session.unprotected(some)
+            except WrongRoomPassword:  # the secret has changed
+                if await self._protect(url, members, some):
+                    raise
+            else:
+                await self._protect(url, members, unprotected)
+
+    async def _protect(self, url: str, members: Sequence[Canary], rooms: Sequence[str]) -> Sequence[str]:
+        """Set the password of the rooms that one of `members` owns. Return the other rooms."""
+        for member in members:
+            if rooms:
+                async with self._opened(member, url) as session:
+                    with logging_in(url):
+                        rooms = await protect_own(session.stream, rooms, self._password)
+        return rooms
+
+    def heartbeat_rooms(self) -> HeartbeatRooms:
+        if not self._rooms:
+            return HeartbeatRooms()
+        return HeartbeatRooms(list(self._rooms.values()), read_every_s=30.0, notifies=True)
+
+    async def people(self, asker: Canary) -> Mapping[str, Sequence[str]]:
+        """Implement `canary.drivers.people.RoomMembers` with the present occupants."""
+        with looking(asker):
+            async with self._open_or_new_session(asker) as session:
+                return {
+                    room: [clean_name(nick) for place, nick in session.people if place == room]
+                    for room in self._rooms.values()
+                }
 
     @asynccontextmanager
     async def attach(self, canary: Canary) -> AsyncIterator["XmppSession"]:
@@ -229,6 +278,7 @@ class XmppDriver(XmppProbes):
                 sessions.remove(session)
                 if (lost := session.lost) is not None:
                     self._lost[canary.name] = lost
+                    self._people_of_lost[canary.name] = session.people
 
     @asynccontextmanager
     async def _open_or_new_session(self, canary: Canary) -> AsyncIterator["XmppSession"]:
@@ -250,10 +300,15 @@ class XmppDriver(XmppProbes):
                 stream, is_new = await self._log_in(connection, canary, receives)
             after_close.callback(stream.forget_listener)
             rooms = tuple(only or self._rooms.values()) if canary.member else ()
-            session = XmppSession(stream, canary, self._fleet, rooms, self._authors)
+            session = XmppSession(stream, canary, self._fleet, rooms, self._authors, self._password)
+            if not is_new:
+                session.people = self._people_of_lost.pop(canary.name, set())
             async with session.listening():
                 with stage("subscribe"):
                     await self._start(session, canary.url, is_new, receives)
+                with logging_in(canary.url):
+                    if await self._examine_archive(stream) and self._remark is None:
+                        self._remark = small_archive.REMARK
                 yield session
 
     async def _start(self, session: "XmppSession", url: str, is_new: bool, receives: bool) -> None:
@@ -308,6 +363,7 @@ class XmppDriver(XmppProbes):
             element("heartbeat", {"xmlns": HEARTBEAT}, escape(field)),
             element("origin-id", {"xmlns": ORIGIN, "id": heartbeat.id}),
             element("no-copy", {"xmlns": "urn:xmpp:hints"}),
+            self._archive_hint or "",
         )
         for to, kind in self._receivers_and_types(heartbeat):
             header = {"xmlns": CLIENT, "type": kind, "id": heartbeat.id, "to": to}
@@ -329,6 +385,8 @@ class XmppDriver(XmppProbes):
         return _host_of(canary, self._shard) if self._is_guest else canary.name
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
+        if self._archive_hint:
+            raise LookImpossible(small_archive.PROBLEM)
         own = self._account(self._user(asker))
         archives: defaultdict[str, set[HeartbeatId]] = defaultdict(set)
         for heartbeat in heartbeats:
@@ -360,6 +418,8 @@ class XmppDriver(XmppProbes):
 
         It reads the archives of all rooms, or one to one that of `asker`.
         """
+        if self._archive_hint:
+            raise LookImpossible(small_archive.PROBLEM)
         async with self._turns.setdefault(asker.url, _ArchiveTurns()).next():
             try:
                 with looking(asker):
@@ -429,7 +489,11 @@ class XmppSession:
         fleet: str,
         rooms: Sequence[str],
         authors: FirstAuthors | None = None,
+        password: str = "",
     ) -> None:
+        self.people: set[tuple[str, str]] = set()
+        """The room and the nickname of each occupant who is no canary."""
+        self._password = password
         self.connection = clean_name(stream.id)
         self.node = canary.node or UNKNOWN
         self.build = UNKNOWN
@@ -489,11 +553,15 @@ class XmppSession:
         try:
             if is_heard:
                 await self._stream.say(element("presence", {"xmlns": CLIENT}))
-            created = await join_rooms(self._stream, self._rooms, self._nick)
-            # They are made persistent, so that they remain when the canaries leave.
-            await configure_rooms(self._stream, created, {"persistentroom": "1"})
+            created = await join_rooms(self._stream, self._rooms, self._nick, self._password)
+            await configure_rooms(self._stream, created, private_settings(self._password))
         except (StanzaError, SessionEnded) as error:
             problem = f"the login succeeded, but joining the rooms failed: {error}"
+            if isinstance(error, StanzaError) and error.condition == WRONG_PASSWORD:
+                raise WrongRoomPassword(
+                    f"{problem}; a room has another password, so start the agent that has created it with "
+                    "this secret, or give the shard another `channel`"
+                ) from error
             if isinstance(error, StanzaError) and error.condition == "resource-constraint":
                 remedy = (
                     "a test client joins each room with up to two sessions: lower `channels`, "
@@ -506,6 +574,10 @@ class XmppSession:
                     f"the login succeeded, but {server}, the server of the rooms, fails: {error}"
                 ) from error
             raise AttachError(problem) from error
+
+    async def unprotected(self, rooms: Iterable[str]) -> list[str]:
+        """Return those of `rooms` that have no password. Raises SessionEnded."""
+        return [room for room in rooms if await is_unprotected(self._stream, room)]
 
     async def version(self, domain: str, node_from: NodeFrom | None = None) -> str:
         """Return the version of the server for `domain`, or `unknown`.
@@ -595,6 +667,11 @@ class XmppSession:
         if stanza.tag == f"{{{CLIENT}}}presence":
             if place in self._rooms and nick == self._nick and stanza.get("type") == "unavailable":
                 raise SessionEnded(f"{place} removed this test client", code=REFUSED_BY_CHAT)
+            if place in self._rooms and nick and nick != self._nick and not regions_of(nick):
+                if stanza.get("type"):
+                    self.people.discard((place, nick))
+                elif len(self.people) < PEOPLE_MAX:
+                    self.people.add((place, nick))
         elif stanza.get("type") == "error":
             if is_bounce(stanza, self._receivers, self._rooms, self._nick):
                 self._handle_refusal(stanza, place)

@@ -53,12 +53,12 @@ async def node_and_build(stream: XmlStream, domain: str, node_from: NodeFrom | N
 
     Raises AttachError if the session ended.
     """
-    software = await _software_of(stream, domain)
+    software = await software_of(stream, domain)
     build = clean_text(software.get("version", ""), VERSION_CHARS_MAX) or UNKNOWN
     return named_node(node_from, stream.take_headers(), software), build
 
 
-async def _software_of(stream: XmlStream, domain: str) -> dict[str, str]:
+async def software_of(stream: XmlStream, domain: str) -> dict[str, str]:
     try:
         answer = await stream.ask("get", domain, element("query", {"xmlns": VERSION}))
     except StanzaError:
@@ -124,9 +124,10 @@ def is_bounce(error: Element, receivers: Iterable[str], rooms: Container[str], o
     return "@" not in place or place.lower() in map(str.lower, receivers)
 
 
-async def join_rooms(stream: XmlStream, rooms: Iterable[str], nick: str) -> list[str]:
+async def join_rooms(stream: XmlStream, rooms: Iterable[str], nick: str, password: str = "") -> list[str]:
     """Join rooms, all at once. Return those that this has created: they wait for `configure_rooms`."""
-    history = element("x", {"xmlns": ROOM}, element("history", {"maxstanzas": "0"}))
+    proof = element("password", {}, password) if password else ""
+    history = element("x", {"xmlns": ROOM}, element("history", {"maxstanzas": "0"}), proof)
     room_by_occupant = {f"{room}/{nick}": room for room in rooms}
     presences = {
         occupant: element("presence", {"xmlns": CLIENT, "to": occupant}, history)

@@ -74,6 +74,8 @@ class XmppProbeSession:
 
     def __init__(self, stream: XmlStream, user: Canary) -> None:
         self.stream = stream
+        self.hint = ""
+        """An element that each message gets."""
         self.connection = clean_name(stream.id)
         self.node = user.node or UNKNOWN
         self.build = UNKNOWN
@@ -131,6 +133,7 @@ class XmppProbeSession:
         Raises StanzaError if every copy came back.
         """
         header = {"xmlns": CLIENT, "type": kind, "id": name}
+        inside = (*inside, self.hint)
         self._receivers.update(receivers)
         refusals = self._refusals[name] = []
         try:

@@ -21,9 +21,10 @@ from canary.drivers import AttachError, SendRefused, SessionEnded, Unauthorized,
 from canary.drivers.codes import REFUSED_BY_CHAT
 from canary.drivers.exchanges import sending
 from canary.drivers.network import Network, through_first
-from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
+from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed, StaleSetting
 from canary.drivers.signals import OpenSessions
 from canary.drivers.websocket import CLOSE_WITHIN_S, logging_in
+from canary.drivers.xmpp import small_archive
 from canary.drivers.xmpp.accounts import XmppAccounts
 from canary.drivers.xmpp.extensions import (
     NO_MODULE,
@@ -36,7 +37,7 @@ from canary.drivers.xmpp.extensions import (
 )
 from canary.drivers.xmpp.files import Files
 from canary.drivers.xmpp.probe_session import LINK, PROBE, XmppProbeSession
-from canary.drivers.xmpp.xmlstream import CLIENT, StanzaError, element
+from canary.drivers.xmpp.xmlstream import CLIENT, StanzaError, XmlStream, element
 from canary.events import UNKNOWN, Canary, CanaryName
 
 ROSTER = "jabber:iq:roster"
@@ -49,6 +50,7 @@ APPROVALS_MAX = 5
 """ejabberd as installed lets a session approve this many subscriptions in a minute."""
 
 CONTACTS = "the module `mod_roster` of ejabberd or `roster` of Prosody"
+PRIVATE = {"membersonly": "1", "publicroom": "0"}
 ARCHIVES = (
     "the module `mod_mam` of ejabberd with `default: always`, "
     "or `mam` and `muc_mam` of Prosody (they archive the messages of all users)"
@@ -104,6 +106,8 @@ class XmppProbes:
         self._node_from = shard.node_from
         self._domain = shard.options["domain"]
         self._room_domain = shard.options["rooms"]
+        self._archive_hint = "" if shard.options.get("archive") == small_archive.ALWAYS else None
+        """The element that keeps a message out of the archive, or an empty text. None until that is known."""
         self._accounts = XmppAccounts(shard, network)
         self._files = Files(shard, network)
         self._channel_members: dict[str, Sequence[Canary]] = {}
@@ -146,6 +150,13 @@ class XmppProbes:
                     raise AttachError(problem) from error
                 except SessionEnded as error:
                     raise AttachError(f"{door.url} ended a new session: {error}") from error
+
+    async def _examine_archive(self, stream: XmlStream) -> str:
+        """Return `_archive_hint`. The first session finds it out. Raises AttachError."""
+        if self._archive_hint is None:
+            is_small = await small_archive.may_have_small_archive(stream, self._domain)
+            self._archive_hint = small_archive.NOT_ARCHIVED if is_small else ""
+        return self._archive_hint
 
     @asynccontextmanager
     async def attach_probe(
@@ -218,7 +229,10 @@ class XmppProbes:
                 stream = await (await self._accounts.log_in(connection, url, user.name)).bind(resumable=False)
             after_close.callback(stream.forget_listener)
             try:
-                yield XmppProbeSession(stream, user)
+                session = XmppProbeSession(stream, user)
+                with logging_in(url):
+                    session.hint = await self._examine_archive(stream)
+                yield session
             finally:
                 with trio.move_on_after(CLOSE_WITHIN_S, shield=True):
                     await stream.sign_off()
@@ -245,9 +259,7 @@ class XmppProbes:
 
     async def _set_up(self, session: XmppProbeSession, channel: str) -> None:
         owner, *others = self._channel_members[channel]
-        await configure_rooms(
-            session.stream, [self._room(channel)], {"membersonly": "1", "persistentroom": "1"}
-        )
+        await configure_rooms(session.stream, [self._room(channel)], PRIVATE | {"persistentroom": "1"})
         await self._affiliate(session, channel, [owner], "owner")
         await self._affiliate(session, channel, others, "member")
 
@@ -304,6 +316,8 @@ class XmppProbes:
         return {"found": frozenset()}
 
     async def _read_history(self, user: Canary, action: probes.ReadHistory) -> dict[str, Any]:
+        if self._archive_hint:
+            raise StaleSetting(small_archive.PROBLEM, small_archive.REMEDY)
         archive = self._room(action.channel) if self._room_domain else self._address_of(user)
         async with self._acting(user) as session:
             probe_ids = await session.newest(action.id, archive)
@@ -355,7 +369,7 @@ class XmppProbes:
             await session.join([room])
             # The server deletes a room that is not persistent when it is empty, so also after the agent was
             # killed.
-            await configure_rooms(session.stream, [room], {"membersonly": "1", "persistentroom": "0"})
+            await configure_rooms(session.stream, [room], PRIVATE | {"persistentroom": "0"})
             guests = [member for member in action.members if member.name != user.name]
             await self._invite(session, action, guests)
 

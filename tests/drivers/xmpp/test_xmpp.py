@@ -166,7 +166,7 @@ async def test_the_server_gets_the_number_of_received_stanzas_when_it_asks(drive
     async with driver.attach(CANARY):
         await server.connections[-1].say(stanza("message"), stanza("presence"), f"<r {MANAGEMENT}/>")
         await trio.sleep(0.1)
-        assert server.heard[-1] == f'<a {MANAGEMENT} h="3"></a>'  # with the answer about the version
+        assert server.heard[-1] == f'<a {MANAGEMENT} h="4"></a>'  # with two answers about the software
 
 
 def test_the_number_of_received_stanzas_starts_again_at_0_after_32_bits():
@@ -268,10 +268,10 @@ async def test_a_broken_session_is_resumed_without_losing_heartbeats(
             assert (await anext(session.receipts())).heartbeat == held_back.id
         await server.connections[-1].say(f"<r {MANAGEMENT}/>")
         await trio.sleep(0.1)
-        assert server.heard[-1] == f'<a {MANAGEMENT} h="5"></a>', "the count goes on"
+        assert server.heard[-1] == f'<a {MANAGEMENT} h="6"></a>', "the count goes on"
     (resume,) = (frame for frame in server.heard if frame.startswith("<resume"))
     assert 'previd="kept&amp;2"' in resume
-    assert 'h="3"' in resume  # two messages, and the answer to what it asked on its way in
+    assert 'h="4"' in resume  # two messages, and the answers to what it asked on its way in
     assert sum("xmpp-bind" in frame for frame in server.heard) == binds
 
 
