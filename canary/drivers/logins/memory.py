@@ -62,7 +62,7 @@ _LOG_FOLDER = ContextVar[Path | None]("folder of refused logins", default=None)
 def logging_refusals() -> Iterator[None]:
     """Let the logins of all tasks that start in the block count their refusals in the user's state folder."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    token = _LOG_FOLDER.set(Path(state, "canary", "refused-logins"))
+    token = _LOG_FOLDER.set(Path(state, "canary"))
     try:
         yield
     finally:
@@ -72,7 +72,9 @@ def logging_refusals() -> Iterator[None]:
 def refusal_log(*login: str) -> RefusalLog | None:
     """Return the log of the login that these texts identify. None outside `logging_refusals`."""
     folder = _LOG_FOLDER.get()
-    return None if folder is None else RefusalLog(folder / sha256(repr(login).encode()).hexdigest()[:12])
+    if folder is None:
+        return None
+    return RefusalLog(folder / f"refused-{sha256(repr(login).encode()).hexdigest()[:10]}")
 
 
 @cache

@@ -81,6 +81,8 @@ class _ChatMemory:
     passwords: dict[LoginScope, _LoginPause] = field(default_factory=dict)
     limits: dict[str, Limit] = field(default_factory=dict)
     """By the kind of request."""
+    account_turns: dict[str, trio.Lock] = field(default_factory=dict)
+    """By account. The copies of a shard that a gate runs may share one."""
     has_accepted: bool = False
     """Whether it has accepted any password."""
 
@@ -122,7 +124,7 @@ class LoginPolicy:
         self._found_memory: _ChatMemory | None = None
         self._tokens: dict[tuple[str, str], tuple[str, _LoginPause]] = {}
         """By user and address: the fingerprint of the secret at the last refusal, and the pause."""
-        self._account_turns: dict[str, trio.Lock] = {}
+        self._accounts: set[str] = set()
         self._failed_logins: set[tuple[str, str]] = set()
         """Each account and node whose last login has failed."""
         self._apart: set[str] = set()
@@ -194,7 +196,9 @@ class LoginPolicy:
     def _require_few_refusals(self, account: str) -> None:
         log = self._log_of(account)
         if log is not None and len(answers := log.answers()) >= REFUSALS_MAX:
-            raise Unauthorized(answers[-1], _stopped_text(REFUSALS_MAX, f"delete {log.path}"), code=LOGIN)
+            # A whole path or a long name may look like a token, which drivers mask in their errors.
+            advice = f"delete the file {log.path.name} in ~/.local/state/canary, or below $XDG_STATE_HOME"
+            raise Unauthorized(answers[-1], _stopped_text(REFUSALS_MAX, advice), code=LOGIN)
         pause = self._memory.passwords.get(LoginScope(self._fingerprint(), account))
         if pause is not None and pause.refusals >= REFUSALS_MAX and self._shard.driver.may_lock_accounts:
             remedy = _stopped_text(REFUSALS_MAX, f"{CHECK_ADVICE}, then restart the agent")
@@ -352,7 +356,7 @@ class LoginPolicy:
         for is_repetition in (False, True):
             for scope, tolerated in self._scopes(account, url, is_repetition).items():
                 # If all canaries share one account, no other account can confirm its refusal.
-                needed = 2 if scope.account and len(self._account_turns) > 1 else tolerated
+                needed = 2 if scope.account and len(self._accounts) > 1 else tolerated
                 pause = pauses.get(scope)
                 if pause and pause.refusals >= needed and trio.current_time() < pause.refused_at + EVIDENCE_S:
                     return pause.error
@@ -361,7 +365,8 @@ class LoginPolicy:
     @asynccontextmanager
     async def _account_turn(self, account: str, url: str) -> AsyncIterator[None]:
         """Let one login of an account run at a time, however slowly the chat refuses it."""
-        turn = self._account_turns.setdefault(account, trio.Lock())
+        self._accounts.add(account)
+        turn = self._memory.account_turns.setdefault(account, trio.Lock())
         key = account, _node_at(url)
         if not await _acquire_within(turn, ACCOUNT_WAIT_S):
             if key in self._failed_logins:  # canaries that share an account wait for a login that hangs

@@ -1,5 +1,6 @@
 """The recipes on their stand-ins. `tests/servers/custom/` has those on real servers."""
 
+import os
 import re
 from dataclasses import replace
 from functools import partial
@@ -474,7 +475,9 @@ async def test_repeated_checks_and_gates_lock_no_account(nursery, tmp_path):
         assert done.code == 2, done
     assert chat.logins == 4
     chat.password = SECRET
-    await trio.Path(re.findall(r"delete (/\S+/refused-logins/\w+)", done.stderr)[0]).unlink()
+    named = re.search(r"delete the file (\S+) in ~/.local/state/canary", done.stderr)
+    assert named, done
+    await trio.Path(os.environ["XDG_STATE_HOME"], "canary", named[1]).unlink()
     assert (await command(canary, tmp_path, "check")).code == 0
 
 
