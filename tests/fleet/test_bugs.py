@@ -53,6 +53,18 @@ class BuggyDriver:
         """A real method, for the same reason."""
         await self.__getattr__("add_users")(*arguments)
 
+    async def people(self, asker):
+        """A real method, for the same reason."""
+        return await self.__getattr__("people")(asker)
+
+    def heartbeat_rooms(self):
+        """Never broken: it only describes the configuration."""
+        return self.driver.heartbeat_rooms()
+
+    async def remove_heartbeats(self, *arguments):
+        """Never broken: only a supervisor survives a bug here, and these simulations have none."""
+        await self.driver.remove_heartbeats(*arguments)
+
     def __getattr__(self, name: str) -> Callable[..., object]:
         self.preparations += name == "prepare"
         if self.is_broken or name in self.broken:
