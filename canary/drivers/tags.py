@@ -8,6 +8,9 @@ DATA is lower-case base32 of the fields that `canary.wire.encode` puts beside th
 text and one of the tag. No character of a tag needs escaping in JSON, HTML or a URL's path, so one regular
 expression finds it anywhere in a message. The id stays readable, so that an operator can search the chat's
 logs for it.
+
+A large heartbeat also has a tag without DATA near its beginning. If the chat cuts the text, it thus counts as
+altered, and not as lost.
 """
 
 import re
@@ -72,7 +75,12 @@ def encode_text(heartbeat: Heartbeat, fleet: str, period_s: float, chars_max: in
                 break
         fields = shorter_fields
         text = text.encode()[: max(free_bytes, 0)].decode(errors="ignore").rstrip()
-    return (text + _tag(heartbeat.id, fleet, text, fields)).lstrip()
+    # This tag begins where that of a small heartbeat does, so a chat's short preview shows neither.
+    head = f"heartbeat {heartbeat.seq} of {heartbeat.sender} {WORD} {heartbeat.id} {fleet} 0 "
+    if not text.endswith("." * len(head)):
+        head = ""
+    text = text[: len(text) - len(head)]
+    return (head + text + _tag(heartbeat.id, fleet, text, fields)).lstrip()
 
 
 def tag_chars(sender: CanaryName, fleet: str, period_s: float) -> int:

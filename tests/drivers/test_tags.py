@@ -70,3 +70,14 @@ def test_a_limit_cuts_the_padding_and_then_the_oldest_entries_of_the_report(char
     earlier = wire.read_origin(recognise_text(text, "demo")[0]).report.earlier
     assert earlier == EARLIER[: len(earlier)]
     assert (len(earlier) == len(EARLIER)) == (chars_max > TEXT_CHARS_MIN)
+
+
+@pytest.mark.parametrize("verbatim", [True, False])
+@pytest.mark.parametrize("length", [140, 1000, 4096])
+def test_a_large_text_that_was_cut_is_altered_and_not_missing(length, verbatim):
+    assert seen(encode_text(LARGE, "demo", 1.0)[:length], verbatim=verbatim) == [(NAME, False)]
+
+
+def test_a_preview_that_shows_no_small_heartbeat_shows_no_large_one():
+    small, large = (encode_text(heartbeat, "demo", 1.0) for heartbeat in (SMALL, LARGE))
+    assert all(seen(small[:length]) or not seen(large[:length]) for length in range(len(small)))
