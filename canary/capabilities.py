@@ -353,6 +353,12 @@ class Capabilities:
     connecting. None: each account has the name of its canary."""
     node_from: str = ""
     """The shard's `node_from` unless it gives one. `of_shard` sets it from the driver's own keys."""
+    build_from: str = ""
+    """The same for `build_from`."""
+    usual_node_header: str = ""
+    """The header that is read without `node_from`. Unlike that key, it does not suggest several nodes."""
+    usual_build_header: str = ""
+    """The header that is read without `build_from`."""
     browser_keys: tuple[str, ...] = ()
     """Those of the shard's keys `origin`, `compression` and `quiet` that the driver follows."""
     has_one_account: bool = False

@@ -11,19 +11,29 @@ from canary.config.records import NodeFrom, Secret, Shard
 from canary.config.table import Table
 
 NODE_FORMS = "`header:NAME`, `cookie:NAME` or `field:PATH`"
+BUILD_FORMS = "`header:NAME` or `field:PATH`"
 KEY_PATTERNS = {"header": HEADER, "cookie": HEADER, "field": re.compile(r"[^.\s]+(\.[^.\s]+)*")}
 
 
 def read_node_from(table: Table, driver: Capabilities) -> NodeFrom | None:
     """Return the key `node_from`, or else what the driver's own keys state."""
-    text = table.text("node_from", "", NODE_FORMS)
-    kind, _, key = (text or driver.node_from).partition(":")
-    if kind in KEY_PATTERNS and KEY_PATTERNS[kind].fullmatch(key.strip()):
+    return _read_place(table, "node_from", driver.node_from, NODE_FORMS, "header:X-Node")
+
+
+def read_build_from(table: Table, driver: Capabilities) -> NodeFrom | None:
+    """Return the key `build_from`, or else what the driver's own keys state."""
+    return _read_place(table, "build_from", driver.build_from, BUILD_FORMS, "header:X-Build")
+
+
+def _read_place(table: Table, name: str, default: str, forms: str, example: str) -> NodeFrom | None:
+    text = table.text(name, "", forms)
+    kind, _, key = (text or default).partition(":")
+    if f"`{kind}:" in forms and KEY_PATTERNS[kind].fullmatch(key.strip()):
         if kind == "field":
-            table.check_path("node_from", key.strip())
+            table.check_path(name, key.strip())
         return NodeFrom(kind, key.strip())
     if text:
-        table.problem("node_from", f'must be {NODE_FORMS}, such as "header:X-Node"')
+        table.problem(name, f'must be {forms}, such as "{example}"')
     return None
 
 
@@ -91,7 +101,7 @@ def check_balancing(table: Table, shard: Shard) -> None:
         table.problem("source_addresses", "the chat sees only the proxy's address; list several in `proxy`")
     if shard.ip_version and not shard.address_per_node:
         table.problem("ip_version", "needs `address_per_node`; other connections try both versions")
-    if shard.node_from and shard.node_from.kind != "field":
-        urls = [entry.url for entry in shard.entries if entry.url]
-        if urls and not any(url.startswith("http") for url in urls):
-            table.problem("node_from", "only HTTP has headers and cookies; give the address of the websocket")
+    urls = [entry.url for entry in shard.entries if entry.url]
+    for name, place in (("node_from", shard.node_from), ("build_from", shard.build_from)):
+        if place and place.kind != "field" and urls and not any(url.startswith("http") for url in urls):
+            table.problem(name, "only HTTP has headers and cookies; give the address of the websocket")

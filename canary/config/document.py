@@ -18,6 +18,7 @@ from canary.config.addresses import is_loopback, listen_address
 from canary.config.alerts import Receivers, check_intervals, check_routed_shards, read_alerts
 from canary.config.balancing import (
     check_balancing,
+    read_build_from,
     read_ip_version,
     read_node_from,
     read_proxy,
@@ -425,6 +426,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         min_nodes=table.count("min_nodes", 0, NODES_MAX) if table.has("min_nodes") else 0,
         unnamed_nodes=table.flag("unnamed_nodes", False),
         node_from=read_node_from(table, driver),
+        build_from=read_build_from(table, driver),
         sticky_cookies=read_sticky_cookies(table),
         source_addresses=read_source_addresses(table),
         connect_every_s=table.duration("connect_every", None) if table.has("connect_every") else 0.0,

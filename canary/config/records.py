@@ -195,7 +195,7 @@ class Entry:
 
 
 class NodeFrom(NamedTuple):
-    """The place at which the answers of a chat name their node."""
+    """The place at which the answers of a chat name their node, or its build."""
 
     kind: str
     """`header`, `cookie` or `field`."""
@@ -290,6 +290,8 @@ class Shard:
     agents of the shard must have the same value."""
     node_from: NodeFrom | None = None
     """Where the answers of the chat or of its load balancer name the node, such as `header:X-Node`."""
+    build_from: NodeFrom | None = None
+    """Where the answers of the chat name the build that their node runs, such as `header:X-Build`."""
     sticky_cookies: tuple[str, ...] = ()
     """The cookies by which a load balancer chooses the node. Each session begins without them, so that it
     can reach another node. A cookie in `node_from` need not be listed."""
@@ -340,6 +342,18 @@ class Shard:
             return ""
         has_probe = LOGIN in self.driver.functions and self.driver.functions[LOGIN].is_default
         return "it has `test_login = false`" if has_probe and not self.test_login else self.driver.login_gap
+
+    @property
+    def node_place(self) -> NodeFrom | None:
+        """`node_from`, or else the header in which the driver's chat may name its nodes."""
+        header = self.driver.usual_node_header
+        return self.node_from or (NodeFrom("header", header) if header else None)
+
+    @property
+    def build_place(self) -> NodeFrom | None:
+        """The same for `build_from`."""
+        header = self.driver.usual_build_header
+        return self.build_from or (NodeFrom("header", header) if header else None)
 
     @property
     def balancer_cookies(self) -> tuple[str, ...]:

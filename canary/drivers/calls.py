@@ -251,7 +251,7 @@ class Calls:
             response = await self._transfer(canary, request)
             reached.status = response.status_code
             if not request.extensions.get(FOREIGN):
-                record_answer(response.status_code, response.headers)
+                record_answer(response.status_code, response.headers, response.content)
             return response
 
     async def _transfer(self, canary: Canary, request: httpx.Request) -> httpx.Response:

@@ -35,6 +35,10 @@ class DriverError(UserError):
     code: ErrorCode | None = None
     is_unsent: bool = False
     """True if canary made no request, because it waits after an earlier refusal."""
+    node: str = ""
+    """The node whose answer has caused the error, if that answer or its connection names it."""
+    build: str = ""
+    """The same for the version that this node runs."""
 
     def __init__(self, reason: str, *, violation: bool = False, code: ErrorCode | None = None) -> None:
         super().__init__(clean_text(reason, REASON_CHARS_MAX))

@@ -1,4 +1,4 @@
-"""Reads the name of a node from an answer of the chat, at the place that the shard's `node_from` names.
+"""Reads the node and the build from an answer of the chat, at the shard's `node_from` and `build_from`.
 
 A name holds only for the answer that has it: a load balancer may pass the next request to another node.
 """
@@ -13,12 +13,17 @@ from typing import Any
 import httpx
 
 from canary.config.records import NodeFrom
+from canary.drivers.driver import DriverError
 from canary.drivers.lenient_json import pick, read_json
 from canary.drivers.net.identity import IDENTITY, cookies_set_by
 from canary.drivers.net.tls import warn_once
 from canary.drivers.text import clean_name
+from canary.events import UNKNOWN
 
 NO_HEADERS = httpx.Headers()
+
+GREETING_FRAMES = 3
+"""The frames of a connection that are searched for a field. Later ones may be the messages of users."""
 
 BETWEEN_NODES = re.compile(r", | : ")
 """After a retry, nginx's `$upstream_addr` lists each node that was tried. The last one has answered."""
@@ -54,8 +59,34 @@ def named_node(node_from: NodeFrom | None, headers: httpx.Headers = NO_HEADERS, 
         case NodeFrom("cookie", name):
             return _node_in_cookie(name, headers)
         case NodeFrom("field", path):
-            return _node_in_field(path, body)
+            return _name_in_field(path, body)
     return ""
+
+
+def named_build(build_from: NodeFrom | None, headers: httpx.Headers = NO_HEADERS, body: Any = None) -> str:
+    """Return the build that an answer names, or an empty text. `body` is JSON, as bytes or decoded."""
+    match build_from:
+        case NodeFrom("header", name):
+            return clean_name(headers.get(name, ""))
+        case NodeFrom("field", path):
+            return _name_in_field(path, body)
+    return ""
+
+
+@contextmanager
+def answered_by(node: str, build: str) -> Iterator[None]:
+    """Run a block that reads one answer or uses one connection, and put its names into any DriverError."""
+    try:
+        yield
+    except DriverError as error:
+        error.node, error.build = node, build
+        raise
+
+
+def origin_of(error: DriverError) -> tuple[str, str]:
+    """Return the node and the build that an error or its cause names. Each may be `unknown`."""
+    named = error.__cause__ if not error.node and isinstance(error.__cause__, DriverError) else error
+    return named.node or UNKNOWN, named.build or UNKNOWN
 
 
 def last_node(text: str) -> str:
@@ -100,7 +131,7 @@ def _node_in_cookie(name: str, headers: httpx.Headers) -> str:
     return node
 
 
-def _node_in_field(path: str, body: Any) -> str:
+def _name_in_field(path: str, body: Any) -> str:
     try:
         value = pick(read_json(body) if isinstance(body, bytes) else body, path)
     except ValueError:

@@ -140,6 +140,10 @@ class Refused(Struct, frozen=True, gc=False):
     """Why it is excused. None for any other cause."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
+    node: str = UNKNOWN
+    """The node whose answer has failed, if the chat names it."""
+    build: str = UNKNOWN
+    """The same for its build."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -157,6 +161,10 @@ class Unanswered(Struct, frozen=True, gc=False):
     That proves nothing about the shard."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
+    node: str = UNKNOWN
+    """The node whose answer has failed, if the chat names it."""
+    build: str = UNKNOWN
+    """The same for its build."""
 
 
 class Attached(Struct, frozen=True, gc=False):
@@ -320,6 +328,8 @@ class Tried(Struct, frozen=True, gc=False):
     """The node that has answered, if the chat or the configuration names it."""
     is_unsent: bool = False
     """True if canary made no request, because it waits after an earlier refusal."""
+    build: str = ""
+    """Behind a load balancer: the build that the answer names, or `unknown`. Else empty."""
 
 
 OVERLOADED = "more data arrives than this agent can judge"

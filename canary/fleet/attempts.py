@@ -15,7 +15,7 @@ from canary.config.records import NodeFrom
 from canary.drivers import DriverError
 from canary.drivers.codes import code_of
 from canary.drivers.net.tracing import Tracing
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node, origin_of
 from canary.events import UNKNOWN, Attempted, Canary, HeartbeatId, Operation, is_sampled, trace_id
 
 WINDOW_S, FAILURES_MAX = 60.0, 10
@@ -31,12 +31,15 @@ login, that must still have a trace.
 STAGES_MAX = 50
 """Of an attempt with more stages, the last ones are kept. They include the one that has ended it."""
 
+NamePlaces = tuple[NodeFrom | None, NodeFrom | None]
+"""Where an HTTP answer names its node, and where its build."""
+
 
 class Attempts:
     """Creates the attempts of a run, and passes those that get a trace to `tell`, which must not wait.
 
     `epoch` is the id of the run. `successes` is the share of the successful attempts that get a trace.
-    `node_from` has, by shard, the setting that says where an HTTP answer names its node.
+    `places` has those of each shard.
     """
 
     def __init__(
@@ -44,9 +47,9 @@ class Attempts:
         epoch: str = "",
         successes: float = 0.0,
         tell: Callable[[Attempted], None] = lambda _: None,
-        node_from: Mapping[str, NodeFrom | None] = {},
+        places: Mapping[str, NamePlaces] = {},
     ) -> None:
-        self._node_from = node_from
+        self._places = places
         self._epoch = epoch
         self._successes = successes
         self._tell = tell
@@ -60,8 +63,8 @@ class Attempts:
         With a `traceparent`, the server's spans join that span and not the attempt.
         """
         name = HeartbeatId(f"{self._epoch}.{canary.name}.{operation.value}-{next(self._numbers)}")
-        node_from = self._node_from.get(canary.shard)
-        return Attempt(name, operation, canary, traceparent, self._report, node_from)
+        places = self._places.get(canary.shard, (None, None))
+        return Attempt(name, operation, canary, traceparent, self._report, places)
 
     def _report(self, attempt: Attempted) -> None:
         if attempt.error:
@@ -103,7 +106,7 @@ def _sort_of(failure: Attempted) -> tuple[Operation, object]:
 class Attempt(Tracing):
     """One attempt. It gets no trace unless `end` is called, inside its `with` block or after it."""
 
-    __slots__ = ("_canary", "_node_from", "_operation", "_report")
+    __slots__ = ("_canary", "_operation", "_places", "_report")
 
     def __init__(
         self,
@@ -112,28 +115,34 @@ class Attempt(Tracing):
         canary: Canary,
         traceparent: str,
         report: Callable[[Attempted], None],
-        node_from: NodeFrom | None,
+        places: NamePlaces,
     ) -> None:
         super().__init__(traceparent, name)
         self._operation = operation
         self._canary = canary
         self._report = report
-        self._node_from = node_from
+        self._places = places
 
-    def answering_node(self, failure: DriverError | None = None) -> str:
-        """Return the node that has served this attempt, or UNKNOWN. Call this before `end`.
+    def origin(self, failure: DriverError | None = None) -> tuple[str, str]:
+        """Return `Tried.node` and `Tried.build` of this attempt. Call this before `end`.
 
-        Behind a load balancer, it is the node that the last HTTP answer names. Otherwise it is the
-        configured one.
+        Behind a load balancer, they are what the failure names, or else the last HTTP answer. Otherwise the
+        node is the configured one.
         """
-        if self.last_answer is None or not self._canary.is_balanced:
-            return self._canary.node or UNKNOWN
-        status, headers = self.last_answer
+        if not self._canary.is_balanced:
+            return self._canary.node or UNKNOWN, ""
+        named = (UNKNOWN, UNKNOWN) if failure is None else origin_of(failure)
+        if named != (UNKNOWN, UNKNOWN) or self.last_answer is None:
+            return named
+        status, headers, body = self.last_answer
         if failure is not None and status is not None:
             code = code_of(failure)
             if code is None or code.status != status:
-                return UNKNOWN  # the failure came after that answer, on another connection
-        return named_node(self._node_from, headers) or UNKNOWN
+                return named  # the failure came after that answer, on another connection
+        node_from, build_from = self._places
+        return named_node(node_from, headers, body) or UNKNOWN, named_build(
+            build_from, headers, body
+        ) or UNKNOWN
 
     def end(self, error: str = "", node: str | None = None) -> None:
         """Stop recording. `error` is empty after a success. The default `node` is the configured one."""

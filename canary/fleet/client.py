@@ -497,21 +497,23 @@ class Client:
 
     async def _end_failed_attempt(self, attempt: Attempt, failure: DriverError, began_at: float) -> None:
         """Trace and report that a session has failed to open."""
-        node = attempt.answering_node(failure)
+        node, build = attempt.origin(failure)
         try:
             if not isinstance(failure, OWN_MATTERS):
                 attempt.end(str(failure), node)
-            await self._report_failed_attempt(failure, began_at, node)
+            await self._report_failed_attempt(failure, began_at, node, build)
         finally:
             self.is_connecting = False
 
-    async def _report_failed_attempt(self, failure: DriverError, began_at: float, node: str) -> None:
+    async def _report_failed_attempt(
+        self, failure: DriverError, began_at: float, node: str, build: str
+    ) -> None:
         is_excused = isinstance(failure, OWN_MATTERS)
         if isinstance(failure, OwnFault):
             # `_admit` returns False for a failing proxy while sessions still work. The proxy is not the
             # chat's fault either, so the attempt is excused.
             is_excused = await self._admit(failure) or failure.part is Part.PROXY
-        tried = failed_attempt(self.canary, began_at, node, failure, excused=is_excused)
+        tried = failed_attempt(self.canary, began_at, node, build, failure, excused=is_excused)
         if self._current is None:
             await self.report_detached(failure, tried)
         else:  # only a renewal or a test has failed

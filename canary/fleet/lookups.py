@@ -202,8 +202,8 @@ class ShardLookups:
             )
             return
         self._pauses.note_success(asker.name, oracle)
-        node = attempt.answering_node()
-        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle, node=node))
+        node, build = attempt.origin()
+        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle, node=node, build=build))
 
     async def _report_failure(
         self, asker: Canary, oracle: Oracle, attempt: Attempt, began_at: float, failure: DriverError
@@ -216,7 +216,7 @@ class ShardLookups:
         if isinstance(failure, LookForbidden) and oracle not in self._answered_oracles:
             remedy = failure.remedy  # a read that has never worked is a configuration error
         is_slow = isinstance(failure, _SlowAnswer)
-        node = attempt.answering_node(failure)
+        node, build = attempt.origin(failure)
         if not is_own and not remedy:
             attempt.end(str(failure), node)
         await self._tell(
@@ -232,6 +232,7 @@ class ShardLookups:
                 is_slow=is_slow,
                 code=code_of(failure),
                 node=node,
+                build=build,
                 is_unsent=failure.is_unsent,
             )
         )
@@ -263,9 +264,16 @@ async def read_again(
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
         name = asker.canary.name
         at = trio.current_time()
-        node = attempt.answering_node(failure)
+        node, build = attempt.origin(failure)
         call = Tried(
-            name, Aspect.READ, watch.began_at, at, oracle=oracle, is_for_alert=is_for_alert, node=node
+            name,
+            Aspect.READ,
+            watch.began_at,
+            at,
+            oracle=oracle,
+            is_for_alert=is_for_alert,
+            node=node,
+            build=build,
         )
         if answers:
             await tell(call)

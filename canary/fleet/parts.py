@@ -83,8 +83,8 @@ def clients_of(fleet: Fleet, shared: SharedParts, following: Following) -> list[
         shard: _in_flight(config.heartbeat.of(shard), shard in shared.readers) for shard in fleet.drivers
     }
     shards_with_remote_receivers = {canary.shard for canary in plan.remote_receivers}
-    node_from = {shard.name: shard.node_from for shard in config.shards}
-    attempts = Attempts(fleet.epoch, config.traces.successes, shared.facts.put_probe, node_from)
+    places = {shard.name: (shard.node_place, shard.build_place) for shard in config.shards}
+    attempts = Attempts(fleet.epoch, config.traces.successes, shared.facts.put_probe, places)
     # All clients share these bound methods, because each `facts.put` creates a new object.
     put = shared.facts.put
     put_receipt = shared.facts.put_receipt

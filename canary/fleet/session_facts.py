@@ -49,7 +49,9 @@ def successful_attempt(canary: Canary, began_at: float, node: str) -> Tried:
     return Tried(canary.name, Aspect.CONNECT, began_at, trio.current_time(), node=node)
 
 
-def failed_attempt(canary: Canary, began_at: float, node: str, failure: DriverError, excused: bool) -> Tried:
+def failed_attempt(
+    canary: Canary, began_at: float, node: str, build: str, failure: DriverError, excused: bool
+) -> Tried:
     return Tried(
         canary.name,
         Aspect.CONNECT,
@@ -59,5 +61,6 @@ def failed_attempt(canary: Canary, began_at: float, node: str, failure: DriverEr
         excused=excused,
         code=code_of(failure),
         node=node,
+        build=build,
         is_unsent=failure.is_unsent,
     )

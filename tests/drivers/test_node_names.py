@@ -11,11 +11,11 @@ from msgspec import structs
 
 from canary.config import ConfigError
 from canary.config.records import NodeFrom
-from canary.drivers import EarlyConnection, OwnFault
+from canary.drivers import AttachError, DriverError, EarlyConnection, OwnFault
 from canary.drivers.net.identity import ClientIdentity, connecting_as
 from canary.drivers.net.transport import REPEATABLE
 from canary.drivers.network import Sockets, SourceAddressError
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_node, origin_of
 from canary.drivers.plugins import Drivers
 from tests.drivers.conftest import CANARIES, SHARD, open_and_close
 from tests.drivers.custom.chats import ONE, PHOENIX, TWO, described
@@ -78,26 +78,85 @@ def test_a_field_is_a_text_or_an_integer(body, node):
 )
 async def test_stream_reads_each_form(odd, says, autojump_clock, kind, key, node):
     odd.websocket = says(headers=[("X-Pod", "p1"), ("Set-Cookie", "lb=p2")])
-    shard = replace(SHARD, node_from=NodeFrom(kind, key))
+    shard = replace(SHARD, node_from=NodeFrom(kind, key), build_from=NodeFrom(kind, key))
     async with Drivers().open(shard, "drill", 1.0, odd) as driver, driver.attach(CANARIES[0]) as session:
-        assert session.node == node
+        assert (session.node, session.build) == (node, "unknown" if kind == "cookie" else node)
+
+
+async def test_stream_names_the_node_and_build_of_a_failed_send(odd, beat, autojump_clock):
+    odd.rest = lambda _: httpx.Response(500, headers={"x-chat-node": "n3", "x-chat-build": "b2"})
+    async with Drivers().open(SHARD, "drill", 1.0, odd) as driver:
+        with pytest.raises(DriverError) as raised:
+            await driver.send(CANARIES[0], beat(CANARIES[0]))
+    assert origin_of(raised.value) == ("n3", "b2")
 
 
 @pytest.mark.parametrize(
     ("kind", "key", "node"), [("header", "Upgrade", "websocket"), ("field", "version", "7")]
 )
 async def test_xmpp_reads_the_handshake_and_the_version(nursery, beat, autojump_clock, kind, key, node):
-    server, shard = XmppServer(nursery), replace(xmpp.SHARD, node_from=NodeFrom(kind, key))
+    server, place = XmppServer(nursery), NodeFrom(kind, key)
+    shard = replace(xmpp.SHARD, node_from=place, build_from=place)
     server.version = "7"
     async with xmpp.prepared(server, shard) as driver, driver.attach(xmpp.CANARY) as session:
-        assert session.node == (await driver.send(xmpp.CANARY, beat(xmpp.CANARY))).node == node
+        assert (
+            session.node == (await driver.send(xmpp.CANARY, beat(xmpp.CANARY))).node == session.build == node
+        )
 
 
-async def test_a_described_chat_may_name_its_node_in_its_greeting(odd, says, autojump_clock):
-    odd.websocket = says(hello='{"type": "welcome", "host": "n7"}')
-    keys = 'node_from = "field:host"\nconnect.hello = { expect.type = "welcome" }'
+@pytest.mark.parametrize("step", ['connect.hello = { expect.type = "welcome" }', ""])
+async def test_a_described_chat_may_name_its_node_in_its_greeting(odd, says, autojump_clock, step):
+    odd.websocket = says(hello='{"type": "welcome", "host": "n7", "version": "b7"}')
+    keys = f'node_from = "field:host"\nbuild_from = "field:version"\n{step}'
     async with opened(POSTED + keys, odd) as driver, driver.attach(ONE) as session:
-        assert session.node == "n7"
+        assert (session.node, session.build) == ("n7", "b7")
+
+
+async def test_a_refused_greeting_names_its_node(odd, says, autojump_clock):
+    odd.websocket = says(hello='{"type": "full", "host": "n7"}')
+    keys = 'node_from = "field:host"\nconnect.hello = { expect.type = "welcome", refused.type = "full" }'
+    async with opened(POSTED + keys, odd) as driver:
+        with pytest.raises(AttachError) as raised:
+            await open_and_close(driver.attach(ONE))
+    assert origin_of(raised.value) == ("n7", "unknown")
+
+
+@pytest.mark.parametrize("status", [201, 403, 500])
+@pytest.mark.parametrize(
+    ("headers", "origin"),
+    [
+        ({"X-Node": "n2", "X-Build": "b2"}, ("n2", "b2")),
+        ({"X-Node": "n2"}, ("n2", "unknown")),
+        ({"X-Node": "n1"}, ("n1", "b1")),
+        ({}, ("unknown", "unknown")),
+    ],
+)
+async def test_a_send_gets_the_build_of_no_other_node(
+    odd, says, beat, autojump_clock, status, headers, origin
+):
+    odd.websocket = says(headers=[("X-Node", "n1"), ("X-Build", "b1")])
+    odd.rest = lambda _: httpx.Response(status, headers=headers)
+    keys = 'node_from = "header:X-Node"\nconnect.take.build = "header:X-Build"'
+    async with opened(POSTED + keys, odd) as driver, driver.attach(ONE):
+        try:
+            accepted = await driver.send(ONE, beat(ONE))
+            found = accepted.node, accepted.build
+        except DriverError as error:
+            found = origin_of(error)
+    assert found == origin
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_a_session_opens_although_the_marks_for_its_subscription_cannot_be_sent(
+    odd, says, autojump_clock, hangs
+):
+    async def rest(request):
+        await trio.sleep(60 * hangs)
+        return httpx.Response(500)
+
+    odd.websocket, odd.rest = says(), rest
+    async with opened(POSTED + 'subscribe.frame = { join = "{room}" }', odd) as driver, driver.attach(ONE):
+        assert len(odd.requests) == 3
 
 
 @pytest.mark.parametrize("key", ["node_from", "connect.take.node"])
@@ -180,6 +239,7 @@ def test_a_source_address_of_another_machine_is_refused_before_any_connection():
         ('node_from = "X-Node"', "node_from: must be `header:NAME`"),
         ('node_from = "header:X Node"', "node_from: must be"),
         ('node_from = "field:"', "node_from: must be"),
+        ('build_from = "cookie:lb"', "build_from: must be `header:NAME` or `field:PATH`"),
         ('sticky_cookies = ["lb=1"]', "only names"),
         ('source_addresses = ["127.0.0.0/24"]', "single IP addresses"),
         ('source_addresses = ["127.0.0.1", "::1"]', "mixes"),

@@ -126,8 +126,8 @@ async def test_a_new_sort_of_failure_has_a_trace_although_a_deploy_has_just_caus
     ],
 )
 async def test_an_attempt_has_the_node_of_the_answer_that_decided_it(status, failure, node):
-    attempts = Attempts(node_from={ONE.shard: NodeFrom("header", "X-Node")})
+    attempts = Attempts(places={ONE.shard: (NodeFrom("header", "X-Node"), NodeFrom("field", "build"))})
     with attempts.begin(Operation.READ, ONE) as attempt:
-        record_answer(200, httpx.Headers({"X-Node": "n1"}))
-        record_answer(status, httpx.Headers({"X-Node": "n2"}))
-    assert attempt.answering_node(failure) == node
+        record_answer(200, httpx.Headers({"X-Node": "n1"}), b'{"build": "b1"}')
+        record_answer(status, httpx.Headers({"X-Node": "n2"}), b'{"build": "b2"}')
+    assert attempt.origin(failure) == (node, node.replace("n2", "b2"))

@@ -138,6 +138,7 @@ DEFAULTS = {
     "shards.NAME.proxy_env": "in place of `proxy`",
     "shards.NAME.proxy_file": "in place of `proxy`",
     "shards.NAME.node_from": "none",
+    "shards.NAME.build_from": "the driver's",
     "shards.NAME.origin": "none",
     "shards.NAME.compression": "off, but `canary check` tries it",
     "shards.NAME.quiet": "it causes a warning",

@@ -51,7 +51,7 @@ from canary.drivers.net.identity import ClientIdentity, connecting_as
 from canary.drivers.net.stopwatch import own_turn
 from canary.drivers.net.tls import warn_once
 from canary.drivers.network import Network, Sockets
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.tags import encode_text
 from canary.events import Canary, Heartbeat
 from canary.wire import Recognised
@@ -175,6 +175,7 @@ class BrowserDriver:
         session.ready_at, session.box_chars_max = trio.current_time(), result.box_chars_max
         headers = httpx.Headers(result.headers, "utf-8")
         session.node = result.node or named_node(self._shard.node_from, headers) or session.node
+        session.build = result.build or named_build(self._shard.build_from, headers) or session.build
         self._history.note(session)
         return session
 
@@ -197,10 +198,12 @@ class BrowserDriver:
         user = _user(self._shard, canary)
         values = {"user": user, "guest": _short(uuid4().hex), "secret": self._shard.secret.reveal()}
         screenshot = _screenshot_file(canary) if self._takes_screenshots else ""
-        node_from, cookies = self._shard.node_from, self._shard.balancer_cookies
-        field = node_from.key if node_from and node_from.kind == "field" else ""
+        cookies, places = self._shard.balancer_cookies, (self._shard.node_from, self._shard.build_from)
+        node_field, build_field = (place.key if place and place.kind == "field" else "" for place in places)
         proxy, differs = self._proxy_to(canary.url), self._shard.has_differing_clients
-        return Visitor(canary.name, canary.url, values, proxy, screenshot, cookies, field, differs)
+        return Visitor(
+            canary.name, canary.url, values, proxy, screenshot, cookies, node_field, differs, build_field
+        )
 
     def _proxy_to(self, url: str) -> dict[str, str] | None:
         proxy = self._network.proxy_to(url) if isinstance(self._network, Sockets) else None

@@ -85,6 +85,8 @@ class Visitor(Struct, frozen=True):
     """The path of the field in which the greeting of a websocket names the node."""
     is_new_client: bool = False
     """As `Shard.has_differing_clients`."""
+    build_field: str = ""
+    """As `node_field`, for the build."""
 
 
 class WorkerMessage(Struct, frozen=True, tag=True):
@@ -145,6 +147,8 @@ class Opened(WorkerMessage, frozen=True):
     """Those of the answers that have opened its live connections."""
     node: str = ""
     """The value of `Visitor.node_field`."""
+    build: str = ""
+    """The value of `Visitor.build_field`."""
 
 
 class Proposed(WorkerMessage, frozen=True):

@@ -24,11 +24,11 @@ from canary.drivers.logins import LoginPolicy, TooManyLogins
 from canary.drivers.logins.refusals import connects_elsewhere, names_expiry
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.drivers.web.handshake import open_shard_websocket
 from canary.drivers.websocket import DatedConnection, logging_in
-from canary.events import Canary
+from canary.events import UNKNOWN, Canary
 
 ENDPOINT = "/connection/websocket"
 TOKEN_LIFE_S = 86400.0
@@ -97,6 +97,8 @@ class Logins:
             with stage("login"), self.attaching(canary.url):
                 greeting = await connection.connect(token)
             connection.node = named_node(self._shard.node_from, headers, greeting) or connection.node
+            if self._shard.build_from is not None:
+                connection.build = named_build(self._shard.build_from, headers, greeting) or UNKNOWN
             stack.push_async_exit(opening.pop_all())
         if self._issued is not None:
             connection.has_token_expired = partial(self._issued.has_expired, canary.name, token)

@@ -79,7 +79,7 @@ def described(table: Table, driver: Capabilities) -> Capabilities:
             "test clients of other agents do not get this agent's messages",
         ),
     ]
-    taken_node = description.connect.take.get("node", "")
+    taken_node, taken_build = (description.connect.take.get(name, "") for name in ("node", "build"))
     return replace(
         driver,
         limits=description.limits,
@@ -104,6 +104,7 @@ def described(table: Table, driver: Capabilities) -> Capabilities:
         users_gap=_users_gap(description),
         shares_accounts=_shares_accounts(description),
         node_from=taken_node if taken_node.startswith("header:") else "",
+        build_from=taken_build if taken_build.startswith("header:") else "",
     )
 
 

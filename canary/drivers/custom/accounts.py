@@ -105,7 +105,7 @@ class Accounts:
     def __init__(self, shard: Shard, description: Description, network: Network) -> None:
         self.calls = PageCalls(network, CHAT)
         self.calls.ignored_cookies = description.ignored_cookies
-        self.node_from = shard.node_from
+        self.node_from, self.build_from = shard.node_from, shard.build_from
         self._shard = shard
         self._description = description
         self._network = network

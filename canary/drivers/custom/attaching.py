@@ -4,7 +4,7 @@ That includes the websockets, their greeting, the application's hello, and the s
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -16,7 +16,16 @@ from msgspec import structs
 from websockets.exceptions import ConnectionClosed
 
 from canary.backoff import names_rate_limit
-from canary.drivers import AttachError, DriverError, SessionEnded, Unauthorized, WrongProtocol
+from canary.drivers import (
+    AttachError,
+    DriverError,
+    LoginHeld,
+    SendRefused,
+    SendUnanswered,
+    SessionEnded,
+    Unauthorized,
+    WrongProtocol,
+)
 from canary.drivers.codes import REFUSED_BY_CHAT
 from canary.drivers.custom.accounts import OUTSIDE, Accounts, refusal_of, with_uuid
 from canary.drivers.custom.awaited import Awaited
@@ -34,13 +43,22 @@ from canary.drivers.custom.web.connecting import Connector
 from canary.drivers.custom.web.polling import Polling
 from canary.drivers.custom.web.stream_session import EventStreamSession
 from canary.drivers.live import RecentHeartbeats
+from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network
+from canary.drivers.node_names import answered_by
 from canary.drivers.websocket import HELLO_S
 from canary.events import Canary
 
 FIRST_MARK_S = 0.1
 """How long the first mark may take to return. Each further mark gets twice as long."""
+
+MARK_POST_S, MARKS_FAILED_MAX = 1.0, 3
+"""The time for sending a mark, and how many may fail in a row. Each may reach another node behind a load
+balancer. Together they must take less than `HELLO_S`."""
+
+GREETING_S = 0.5
+"""How long a first frame that may name the node is awaited, if no step has waited for it."""
 
 RANDOM_CHARS = 5
 """The length of `{random}`, which is new for each connection. It must fit into a nickname."""
@@ -64,6 +82,10 @@ class StepUnanswered(AttachError):
 
     def as_refusal(self) -> Unauthorized:
         return refusal_of(self._step, str(self))
+
+
+class _Unconfirmed(Exception):
+    """Raised when the marks that test a subscription fail, and nothing shows a fault of the connection."""
 
 
 @dataclass(slots=True)
@@ -115,6 +137,12 @@ class Attacher:
                         connection.transport = await connection.transport.upgrade(stack)
             with stage("subscribe"):
                 await self._join(session)
+            with (
+                own_wait(),
+                trio.move_on_after(GREETING_S),
+                suppress(SessionEnded),
+            ):  # its reader gets the end
+                await session.greeting()
             session.finish_opening()
             session.name_node()
             yield session
@@ -154,8 +182,9 @@ class Attacher:
             confirm = self.description.confirm
             is_in_doubt = confirm == "open" and unawaited.may_be_refused and session.can_send
             if is_in_doubt or (confirm == "probe" and session.canary.member):
-                for room in self.rooms:
-                    await self._probe(session, room, unawaited)
+                with suppress(_Unconfirmed):  # heartbeats show whether sending or receiving fails
+                    for room in self.rooms:
+                        await self._probe(session, room, unawaited)
 
     def _rooms_by_connection(self, canary: Canary) -> list[Sequence[Room]]:
         if not canary.member:
@@ -177,10 +206,9 @@ class Attacher:
             values |= taken(from_headers, None, answered)
         except NotTaken as missing:
             raise WrongProtocol(failure_text(connector.step, str(missing), "", values, private)) from None
-        framing, node_from = self.description.framing(values), self.accounts.node_from
-        connection = Connection(
-            transport, framing, rooms, receives, canary, room_values=room_values, node_from=node_from
-        )
+        framing = self.description.framing(values)
+        connection = Connection(transport, framing, rooms, receives, canary, room_values=room_values)
+        connection.node_from, connection.build_from = self.accounts.node_from, self.accounts.build_from
         connection.note_answer(answered)
         return connection
 
@@ -276,7 +304,10 @@ class Attacher:
             return _take(session, awaited, step)
 
     async def _probe(self, session: CustomSession, room: Room, unawaited: "_UnawaitedSteps") -> None:
-        """Send marks to a room until one of them arrives, which proves the subscription."""
+        """Send marks to a room until one of them arrives, which proves the subscription.
+
+        Raises _Unconfirmed if the chat accepts none, or if it delivers none although it has done so before.
+        """
         mark = f"{MARK}{uuid4().hex}"
         connection = next(candidate for candidate in session.connections if room in candidate.rooms)
         last = (*self.description.connect.hello, *self.description.subscribe)[-1]
@@ -284,13 +315,16 @@ class Attacher:
         values = connection.values_in(room)
 
         async def send_marks() -> None:
-            wait_s = FIRST_MARK_S
+            wait_s, failures = FIRST_MARK_S, 0
             while True:
                 unawaited.raise_if_refused()
-                await self.post_text(session, room, mark)
+                problem = await self._post_mark(session, room, mark)
                 with trio.move_on_after(wait_s):
                     await session.answer(awaited)
                     return
+                failures = failures + 1 if problem else 0
+                if failures == MARKS_FAILED_MAX:
+                    raise AttachError(problem) if unawaited.may_be_refused else _Unconfirmed
                 wait_s *= 2
 
         silence = "was not confirmed by a test message"
@@ -298,7 +332,26 @@ class Attacher:
         if self.description.echo:
             hint = "; if the chat skips the sender, write `echo = false` in `send`"
         with session.awaiting(Awaited(connection, step, values, echo=mark)) as awaited:
-            await _in_time(session, awaited, send_marks, silence, hint)
+            try:
+                await _in_time(session, awaited, send_marks, silence, hint)
+            except StepUnanswered as unanswered:
+                seems_refused = unanswered.seems_refused or unawaited.may_be_refused or session.complaint()
+                if seems_refused or not self.deliveries.has_delivered_mark:
+                    raise
+                raise _Unconfirmed from None
+        self.deliveries.has_delivered_mark = True
+
+    async def _post_mark(self, session: CustomSession, room: Room, mark: str) -> str:
+        """Return why the chat has not accepted a mark, or an empty text."""
+        try:
+            with trio.move_on_after(MARK_POST_S):
+                await self.post_text(session, room, mark)
+                return ""
+        except LoginHeld:
+            raise
+        except (SendRefused, SendUnanswered) as error:
+            return str(error)
+        return f"step `send` got no answer within {MARK_POST_S:g} s"
 
 
 class _UnawaitedSteps:
@@ -352,11 +405,12 @@ async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
         hint = '; if the chat does not answer this frame, write `confirm = "probe"`'
     await _in_time(session, awaited, lambda: session.answer(awaited), "got no answer", hint)
     assert awaited.answer is not None
-    if awaited.answer.meaning is Meaning.REFUSAL:
-        raise refusal_of(awaited.step, session.failure_text(awaited, "was refused"))
-    if awaited.answer.meaning is Meaning.FAILURE:
-        raise AttachError(session.failure_text(awaited, "got another answer"), code=REFUSED_BY_CHAT)
     awaited.connection.note_answer(body=awaited.answer.content)
+    with answered_by(*session.identity_of(awaited.connection)):
+        if awaited.answer.meaning is Meaning.REFUSAL:
+            raise refusal_of(awaited.step, session.failure_text(awaited, "was refused"))
+        if awaited.answer.meaning is Meaning.FAILURE:
+            raise AttachError(session.failure_text(awaited, "got another answer"), code=REFUSED_BY_CHAT)
 
 
 async def _in_time(
@@ -374,9 +428,11 @@ async def _in_time(
         if awaited.answer is not None:
             return
         text = session.failure_text(awaited, f"{silence} within {HELLO_S:g} s", hint)
-        raise StepUnanswered(text, awaited.step, is_refusal(session.reply_to(awaited))) from None
+        with answered_by(*session.identity_of(awaited.connection)):
+            raise StepUnanswered(text, awaited.step, is_refusal(session.reply_to(awaited))) from None
     except SessionEnded as ending:
-        raise _ended_error(session, awaited, ending) from ending
+        with answered_by(*session.identity_of(awaited.connection)):
+            raise _ended_error(session, awaited, ending) from ending
 
 
 def _ended_error(session: CustomSession, awaited: Awaited, ending: SessionEnded) -> DriverError:

@@ -61,7 +61,7 @@ from canary.drivers.net.pinning import PIN
 from canary.drivers.net.stopwatch import own_turn, own_wait
 from canary.drivers.network import Network
 from canary.drivers.websocket import HELLO_S
-from canary.events import Canary
+from canary.events import UNKNOWN, Canary
 
 ATTACH_S = 25.0
 """The time for all steps of an attach together.
@@ -93,7 +93,7 @@ class Clients:
         self.deliveries = StepDeliveries(network.wall)
         self.overlap: bool | None = self._description.connect.overlap
         """As `Connect.overlap`, or what `try_overlap` has found."""
-        self._sender = StepSender(self._description, self.accounts, self.deliveries)
+        self._sender = StepSender(self._description, self.accounts, self.deliveries, self._build_at)
         self.room_ids = RoomIds(self._description.room_list, self.accounts)
         self._created = CreatedRooms(self._description, self.accounts, self.room_ids)
         self._attacher = Attacher(
@@ -235,6 +235,16 @@ class Clients:
             session.logins = logins
             session.has_login_expired = self._remedy.is_closed_for_expiry
         return session
+
+    def _build_at(self, node: str) -> str:
+        """Return the build that the open sessions on a node agree on, or an empty text."""
+        if node == UNKNOWN and self._shard.min_nodes != 1:
+            return ""
+        sessions = (session for sessions in self._sessions.values() for session in sessions)
+        builds = {session.build for session in sessions if session.node == node and session.is_open} - {
+            UNKNOWN
+        }
+        return builds.pop() if len(builds) == 1 else ""
 
     def _remember(self, session: CustomSession) -> None:
         name = session.canary.name

@@ -18,7 +18,7 @@ from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.custom.quoting import Heard
 from canary.drivers.custom.web.polling import Polling
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.node_names import NO_HEADERS, named_node
+from canary.drivers.node_names import GREETING_FRAMES, NO_HEADERS, named_build, named_node
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
 
@@ -51,11 +51,31 @@ class Connection:
     The framing knows only the earlier one.
     """
     node_from: NodeFrom | None = None
+    build_from: NodeFrom | None = None
     node: str = ""
     """The first name that `node_from` has found in an answer on this connection."""
+    build: str = ""
+    """The same for `build_from`."""
+    greetings: int = 0
+    """The number of frames that `note_greeting` has searched."""
 
     def note_answer(self, headers: httpx.Headers = NO_HEADERS, body: Any = None) -> None:
         self.node = self.node or named_node(self.node_from, headers, body)
+        self.build = self.build or named_build(self.build_from, headers, body)
+
+    def note_greeting(self, event: Any) -> None:
+        """Search a frame for the names, if it is among the first ones."""
+        if self.greetings < GREETING_FRAMES:
+            self.greetings += 1
+            self.note_answer(body=event)
+
+    @property
+    def awaits_greeting(self) -> bool:
+        """Whether a name is expected in a frame, and the chat has sent none yet."""
+        places = (self.node_from, self.node), (self.build_from, self.build)
+        return not self.greetings and any(
+            place and place.kind == "field" and not name for place, name in places
+        )
 
     def values_in(self, room: Room) -> dict[str, Any]:
         """Return the placeholders of a step in a room."""

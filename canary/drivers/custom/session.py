@@ -172,19 +172,28 @@ class CustomSession(LiveSession):
                 return connection
         return None
 
-    def identity(self, values: Values, named: str = "") -> tuple[str, str]:
-        """Return the node and the build: what the steps have taken, else `named`, else the configured one."""
-        node, build = last_node(str(values.get("node", ""))), clean_name(str(values.get("build", "")))
-        return node or named or self.canary.node or UNKNOWN, build or UNKNOWN
+    def identity(self, values: Values, node: str = "", build: str = "") -> tuple[str, str]:
+        """Return the node and the build: what the steps have taken, else these, else the configured node."""
+        node = last_node(str(values.get("node", ""))) or node
+        build = clean_name(str(values.get("build", ""))) or build
+        return node or self.canary.node or UNKNOWN, build or UNKNOWN
+
+    def identity_of(self, connection: Connection, values: Values | None = None) -> tuple[str, str]:
+        """Return the node and the build of a connection. `values` are those of a step on it."""
+        return self.identity(values or connection.framing.values, connection.node, connection.build)
+
+    async def greeting(self) -> None:
+        """Wait for a frame on each connection that expects a name in one. Raises SessionEnded."""
+        await self._wait(lambda: not any(one.awaits_greeting for one in self.connections) or None)
 
     def sending_node(self, room: Room) -> str:
         """Return the node of the connection that sends to a room."""
         connection = self.connection_to(room)
-        return UNKNOWN if connection is None else self.identity(connection.framing.values, connection.node)[0]
+        return UNKNOWN if connection is None else self.identity_of(connection)[0]
 
     def name_node(self) -> None:
         """Set `node` and `build`. Each is unknown if the connections of the rooms differ in it."""
-        identities = [self.identity(one.framing.values, one.node) for one in self.connections if one.receives]
+        identities = [self.identity_of(one) for one in self.connections if one.receives]
         self.node, self.build = (
             names[0] if len(set(names)) == 1 else UNKNOWN for names in zip(*identities, strict=True)
         )
@@ -334,6 +343,10 @@ class CustomSession(LiveSession):
 
     def _handle_event(self, connection: Connection, event: Any, arrival: Arrival) -> list[wire.Recognised]:
         description, ping = self._description, self._description.ping
+        # A message may name the node that has accepted it.
+        if self._early is not None and not any(word in text_of(event) for word in (WORD, MARK)):
+            connection.note_greeting(event)
+            self._news.wake()
         if self._awaited and self._answers(self._requests(connection), event, arrival):
             return []
         if self._early is not None and len(self._early) < EARLY_MAX:

@@ -40,13 +40,14 @@ from canary.drivers.matrix.admission import KEEPER, RoomPlan
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.federation.keys import PAIRS
 from canary.drivers.matrix.federation.pairs import COPY_OF, node_of_sender, room_between, rooms_of_node
-from canary.drivers.matrix.homeserver import Account, MatrixEvent, NewEvents, build_of, unique_ms
+from canary.drivers.matrix.homeserver import Account, MatrixEvent, NewEvents, unique_ms
 from canary.drivers.matrix.limits import EVENTS, Allowance
 from canary.drivers.matrix.login import DEVICE, Devices
 from canary.drivers.matrix.probes import MatrixProbes
 from canary.drivers.matrix.purge import purge_rooms
 from canary.drivers.matrix.rooms import at_once, in_turn
 from canary.drivers.net.tracing import default_span, stage
+from canary.drivers.node_names import answered_by
 from canary.drivers.people import HeartbeatRooms
 from canary.drivers.polls import PolledNodes
 from canary.drivers.silence import answer_or_silence
@@ -211,14 +212,15 @@ class MatrixDriver(MatrixProbes):
         token = account.token
         with default_span(heartbeat.traceparent), self._cleanup_pace.timing(self._period_s):
             response, at = await self._calls.send(account.canary, request)
-        if not response.is_success and (refused := await account.refused_sender(response, token, "send")):
-            raise refused
-        event_id = self._accepted[heartbeat.id, room] = _accepted_event_id(response)
+        node, build = account.node_of(response), account.build_of(response)
+        with answered_by(node, build):
+            if not response.is_success and (refused := await account.refused_sender(response, token, "send")):
+                raise refused
+            event_id = self._accepted[heartbeat.id, room] = _accepted_event_id(response)
         if len(self._accepted) > self._accepted_max:
             del self._accepted[next(iter(self._accepted))]
-        node = account.node_of(response)
         account.refusing.note_accepted(node, "send")
-        return Accepted(at, node, build_of(response), message_id=clean_name(event_id))
+        return Accepted(at, node, build, message_id=clean_name(event_id))
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
         """Return which of these heartbeats the homeservers have stored.

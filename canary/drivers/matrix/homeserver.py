@@ -32,7 +32,7 @@ from canary.drivers.logins.refusals import RefusingNodes
 from canary.drivers.matrix.errors import CHAT, RateLimited, decode_success, is_token_refused, problem_of
 from canary.drivers.matrix.login import ANY_CALL, CLIENT, MatrixLogin
 from canary.drivers.net.stopwatch import own_wait
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.text import clean_name
 from canary.events import UNKNOWN, Canary
 
@@ -165,6 +165,12 @@ class Account(MatrixLogin):
         node_from = self.shard.node_from or NodeFrom("header", self.shard.options["node_header"])
         return named_node(node_from, response.headers, response.content) or self.canary.node or UNKNOWN
 
+    def build_of(self, response: httpx.Response) -> str:
+        """Return the build of the server process that sent this answer, or `unknown`."""
+        if self.shard.build_from is None:
+            return _synapse_version(response)
+        return named_build(self.shard.build_from, response.headers, response.content) or UNKNOWN
+
     def _needs_new_token(self, response: httpx.Response, call: str = "") -> bool:
         """Return True if an answer refuses the token, and its node is not known to be at fault."""
         if not is_token_refused(response):
@@ -279,16 +285,17 @@ class Account(MatrixLogin):
             await self._require_member(unlisted, give_up_at)
             await trio.sleep(LISTED_EVERY_S)
         self._positions.append((at, answer.next_batch))
-        node = self.node_of(response)
+        node, build = self.node_of(response), self.build_of(response)
         if self.canary.is_balanced and node != UNKNOWN:
-            node = await self._node_of_polls(answer.next_batch)
-        return NewEvents(answer.next_batch, dict.fromkeys(joined, ()), at, build_of(response), node=node)
+            node, build = await self._node_and_build_of_polls(answer.next_batch)
+        return NewEvents(answer.next_batch, dict.fromkeys(joined, ()), at, build, node=node)
 
-    async def _node_of_polls(self, since: str) -> str:
+    async def _node_and_build_of_polls(self, since: str) -> tuple[str, str]:
         # Synapse's `docs/workers.md` advises other workers for a `/sync` without `since`.
         with trio.move_on_after(POLL_S), suppress(LookFailed):  # the first poll reports the failure
-            return (await self.news(since, "0")).node
-        return UNKNOWN
+            news = await self.news(since, "0")
+            return news.node, news.build
+        return UNKNOWN, UNKNOWN
 
     async def _require_member(self, unlisted: Mapping[str, str], give_up_at: float) -> None:
         """Raise AttachError unless `/sync` may still list these rooms, given with their channels."""
@@ -347,7 +354,7 @@ class Account(MatrixLogin):
                 gap = await self.read_back(room, senders, start=timeline.prev_batch, end=since)
             events[room] = [*reversed(gap), *timeline.events]
         return NewEvents(
-            answer.next_batch, events, at, build_of(response), response.content, self.node_of(response)
+            answer.next_batch, events, at, self.build_of(response), response.content, self.node_of(response)
         )
 
     async def poll(self, since: str, sync_filter: str = "", wait_s: float = POLL_S) -> NewEvents | None:
@@ -582,7 +589,7 @@ class JoinedRooms(msgspec.Struct):
     joined_rooms: list[str]
 
 
-def build_of(response: httpx.Response) -> str:
+def _synapse_version(response: httpx.Response) -> str:
     """Return the version of Synapse from the `Server` header.
 
     It is `unknown` if the header lacks it, as when a proxy puts its own name there.

@@ -41,7 +41,7 @@ from canary.drivers.matrix.cleanup import (
 )
 from canary.drivers.matrix.errors import REMEDIES, decode_success
 from canary.drivers.matrix.functions import ADMIN_TOKEN, AS_TOKEN, HS_TOKEN
-from canary.drivers.matrix.homeserver import RETENTION, Account, build_of, unique_ms
+from canary.drivers.matrix.homeserver import RETENTION, Account, unique_ms
 from canary.drivers.matrix.hooks import (
     PING_PATH,
     PUSH_PATH,
@@ -366,7 +366,7 @@ async def _is_joined_or_invited(asker: Account, room: str, user_id: str) -> bool
 
 
 def _performed(account: Account, answer: Answer, **fields: Any) -> Performed:
-    return Performed(answer.at, account.node_of(answer.response), build_of(answer.response), **fields)
+    return Performed(answer.at, account.node_of(answer.response), account.build_of(answer.response), **fields)
 
 
 async def _log_in(account: Account, action: Action) -> Performed:

@@ -14,6 +14,7 @@ from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.homeserver import Account
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import is_confidential
+from canary.drivers.node_names import answered_by
 
 
 class Answer(NamedTuple):
@@ -48,11 +49,12 @@ async def send(account: Account, call: MatrixRequest, allowed: Collection[int] =
     if answer.response.has_redirect_location:
         return await _follow(account, answer.response)
     if not answer.response.is_success and answer.response.status_code not in allowed:
-        if not call.token and (refused := await account.refused_sender(answer.response, token)):
-            raise refused
-        if off := switched_off(answer.response, call):
-            raise off
-        answer.decoded(dict[str, Any])  # raises
+        with answered_by(account.node_of(answer.response), account.build_of(answer.response)):
+            if not call.token and (refused := await account.refused_sender(answer.response, token)):
+                raise refused
+            if off := switched_off(answer.response, call):
+                raise off
+            answer.decoded(dict[str, Any])  # raises
     return answer
 
 

@@ -43,8 +43,8 @@ class Tracing:
         self.stages: list[Stage] = []
         self.begun = 0
         """The number of stages that have begun."""
-        self.last_answer: tuple[int | None, httpx.Headers] | None = None
-        """The status and the headers of the chat's latest HTTP answer in an attempt."""
+        self.last_answer: tuple[int | None, httpx.Headers, bytes] | None = None
+        """The status, the headers and the body of the chat's latest HTTP answer in an attempt."""
 
     def __enter__(self) -> Self:
         _CURRENT.set((self, ""))
@@ -117,13 +117,13 @@ def is_recording() -> bool:
     return current is not None and current[0].is_open and bool(current[0].attempt)
 
 
-def record_answer(status: int, headers: httpx.Headers, is_stream: bool = False) -> None:
+def record_answer(status: int, headers: httpx.Headers, body: bytes = b"", is_stream: bool = False) -> None:
     """Keep an HTTP answer of the chat as `last_answer` of the current attempt, if there is one.
 
     No status is kept for a websocket or an event stream that opens: any later failure may be on it.
     """
     if (current := _CURRENT.get()) is not None and is_recording():
-        current[0].last_answer = None if is_stream or status == 101 else status, headers
+        current[0].last_answer = None if is_stream or status == 101 else status, headers, body
 
 
 @contextmanager

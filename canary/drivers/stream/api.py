@@ -22,7 +22,6 @@ from msgspec import structs
 
 from canary.backoff import retry_after_s
 from canary.config import Secret, Shard
-from canary.config.records import NodeFrom
 from canary.drivers import AttachError, LookFailed, SenderRefused, SendRefused, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, refused_lookup
 from canary.drivers.cleanup_pace import CleanupPace
@@ -32,16 +31,13 @@ from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.logins.refusals import RefusingNodes
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import AGENT, Network
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.stream.pacing import Pacer
-from canary.drivers.text import clean_name, unknown_error_text
+from canary.drivers.text import unknown_error_text
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.drivers.web.calls import ClientHeader, ShardCalls
 from canary.events import UNKNOWN, Canary
 from canary.wire import FIELD
-
-USUAL_NODE = NodeFrom("header", "x-chat-node")
-"""Where the test cluster names its nodes. Stream's own service names none."""
 
 CHAT = "Stream Chat"
 TOKEN_LIFE_S = 3600.0
@@ -153,7 +149,7 @@ def batches(names: Sequence[str], size: int) -> Iterator[Sequence[str]]:
 
 def node_of(shard: Shard, canary: Canary, answer: httpx.Response) -> str:
     """Return the node that gave `canary` an answer."""
-    return named_node(shard.node_from or USUAL_NODE, answer.headers, answer.content) or canary.node or UNKNOWN
+    return named_node(shard.node_place, answer.headers, answer.content) or canary.node or UNKNOWN
 
 
 def _request_id(shard: Shard) -> ClientHeader:
@@ -165,9 +161,9 @@ def _request_id(shard: Shard) -> ClientHeader:
     return ClientHeader(name, "" if shard.options.get("request_id_header") == "required" else warning)
 
 
-def build_of(headers: Mapping[str, str]) -> str:
-    """Return the build of the node that gave an answer with these headers."""
-    return clean_name(headers.get("x-chat-build", "")) or UNKNOWN
+def build_of(shard: Shard, answer: httpx.Response) -> str:
+    """Return the build of the node that gave an answer."""
+    return named_build(shard.build_place, answer.headers, answer.content) or UNKNOWN
 
 
 class Api:

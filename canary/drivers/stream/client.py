@@ -18,11 +18,10 @@ from canary.drivers.lenient_json import read_json
 from canary.drivers.logins.refusals import connects_elsewhere
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import AGENT, Network, through_first
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.stream.answers import ChannelState, ChannelStates
 from canary.drivers.stream.api import (
     CHAT,
-    USUAL_NODE,
     WRONG_SIGNATURE,
     Api,
     ApiCall,
@@ -81,6 +80,8 @@ class Hello(msgspec.Struct):
     error: _LoginError | None = None
     node: Any = None
     """Replaced by the name that the shard's `node_from` finds in this frame or in the handshake."""
+    build: Any = None
+    """The same for `build_from`."""
 
 
 class _KnownUser(msgspec.Struct):
@@ -269,7 +270,7 @@ class StreamClient:
                     websocket, hello = await opening(await self._api.user_token(canary.name))
                     self._api.note_accepted(canary.name)
             session = make_session(websocket, hello)
-            session.node = hello.node or session.node
+            session.node, session.build = hello.node or session.node, hello.build or session.build
             yield session
 
     async def _open(
@@ -343,5 +344,6 @@ async def _receive_hello(websocket: DatedConnection, url: str, shard: Shard) -> 
         )
     if not hello.connection_id:
         raise WrongProtocol(f"{url} opened a websocket, but its first frame has no `connection_id`")
-    hello.node = named_node(shard.node_from or USUAL_NODE, websocket.headers, data)
+    hello.node = named_node(shard.node_place, websocket.headers, data)
+    hello.build = named_build(shard.build_place, websocket.headers, data)
     return hello

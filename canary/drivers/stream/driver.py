@@ -21,6 +21,7 @@ from canary.drivers.channels import by_channel, channel_of
 from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.net.tracing import default_span
 from canary.drivers.network import Network
+from canary.drivers.node_names import answered_by
 from canary.drivers.people import HeartbeatRooms
 from canary.drivers.stream.answers import ChannelStates, MessageAnswer
 from canary.drivers.stream.api import (
@@ -136,11 +137,12 @@ class StreamDriver(StreamProbes):
         path = f"{channel_path(channel_of(heartbeat, self._shard))}/message"
         with default_span(heartbeat.traceparent), self._api.cleanup_pace.timing(self._period_s):
             response, at = await self._api.send(canary, ApiCall("POST", path, {}, body, canary.name))
-        sent = decode_acknowledgement(
-            response, MessageAnswer, CHAT, lambda response: problem_of(response).text
-        )
-        sent.message.require_accepted(heartbeat.id, message["text"], response.status_code)
-        node, build = node_of(self._shard, canary, response), build_of(response.headers)
+        node, build = node_of(self._shard, canary, response), build_of(self._shard, response)
+        with answered_by(node, build):
+            sent = decode_acknowledgement(
+                response, MessageAnswer, CHAT, lambda response: problem_of(response).text
+            )
+            sent.message.require_accepted(heartbeat.id, message["text"], response.status_code)
         return Accepted(at, node, build, self._api.remark(response))
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:

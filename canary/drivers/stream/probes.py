@@ -16,6 +16,7 @@ from canary.config import Shard
 from canary.drivers import AttachError, SenderRefused, SendRefused, SendUnanswered, probes
 from canary.drivers.net.tracing import default_span
 from canary.drivers.network import Network
+from canary.drivers.node_names import answered_by
 from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
 from canary.drivers.stream.actions import REST_ACTIONS, Actor, StopWatching, decode, switched_off
 from canary.drivers.stream.answers import ChannelState
@@ -206,13 +207,13 @@ class StreamProbes:
         call = ApiCall(request.method, request.path, request.query or {}, request.body, caller, headers)
         with default_span(action.traceparent):
             response, at = await self._send(user, call)
-        if not response.is_success and (off := rest.refusal(action, response)):
-            raise off
-        decode(response, dict)  # raises for any other refusal
-        fields = request.read(response) if request.read else {}
-        return Performed(
-            at, node_of(self._shard, user, response), build_of(response.headers), request.key, **fields
-        )
+        node, build = node_of(self._shard, user, response), build_of(self._shard, response)
+        with answered_by(node, build):
+            if not response.is_success and (off := rest.refusal(action, response)):
+                raise off
+            decode(response, dict)  # raises for any other refusal
+            fields = request.read(response) if request.read else {}
+        return Performed(at, node, build, request.key, **fields)
 
     async def _send(self, user: Canary, call: ApiCall) -> tuple[httpx.Response, float]:
         response, at = await self._api.send(user, call)
@@ -270,12 +271,12 @@ class StreamProbes:
 
     async def _download(self, user: Canary, url: str) -> Performed:
         response, at = await self._api.download(user, url)
+        node, build = node_of(self._shard, user, response), build_of(self._shard, response)
         if not response.is_success:
             failure = SendUnanswered if response.is_server_error else SendRefused
-            raise failure(f"the download failed: {problem_of(response).text}")
-        return Performed(
-            at, node_of(self._shard, user, response), build_of(response.headers), data=response.content
-        )
+            with answered_by(node, build):
+                raise failure(f"the download failed: {problem_of(response).text}")
+        return Performed(at, node, build, data=response.content)
 
     def read_hook(self, request: HookRequest) -> HookAnswer | None:
         return read_webhook(request, self._shard) if self._api.is_server else None

@@ -15,7 +15,7 @@ from canary.drivers.logins.renewal import FRESH_S
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.tracing import server_span_id
 from canary.drivers.silence import SessionSilent
-from canary.drivers.stream.api import TOKEN_EXPIRED, Error, build_of
+from canary.drivers.stream.api import TOKEN_EXPIRED, Error
 from canary.drivers.text import clean_name
 from canary.drivers.websocket import ASK_CHECKS, ASKS_MAX, CHECK_EVERY_S, DatedConnection
 from canary.events import UNKNOWN, Canary, HeartbeatId
@@ -33,7 +33,7 @@ class CheckedSession(LiveSession):
 
     def __init__(self, websocket: DatedConnection, canary: Canary, connection: str) -> None:
         super().__init__(websocket)
-        self.node, self.build = canary.node or UNKNOWN, build_of(websocket.headers)
+        self.node, self.build = canary.node or UNKNOWN, UNKNOWN
         self.connection = clean_name(connection)
         check = {"type": "health.check", "client_id": f"{canary.name}--{connection}"}
         self._health_check = msgspec.json.encode([check])

@@ -16,7 +16,6 @@ from msgspec import structs
 
 from canary import wire
 from canary.config import Shard
-from canary.config.records import NodeFrom
 from canary.drivers import (
     Accepted,
     AttachError,
@@ -317,14 +316,14 @@ class XmppDriver(XmppProbes):
             with logging_in(url):
                 if is_new:
                     await session.enter(receives)
-                session.build = await session.version(self._domain, self._shard.node_from)
+                session.build = await session.version(self._domain, self._shard)
             return
         # The own server is asked separately, so that the silence of the other one is not taken for its
         # failure.
         with trio.move_on_after(HELLO_S) as joining:
             await session.enter(receives, is_remote=True)
         with logging_in(url):
-            session.build = await session.version(self._domain, self._shard.node_from)
+            session.build = await session.version(self._domain, self._shard)
         if joining.cancelled_caught:
             raise RemoteRoomError(
                 f"{self._domain} works, but {rooms_server}, the server of the rooms, "
@@ -579,14 +578,14 @@ class XmppSession:
         """Return those of `rooms` that have no password. Raises SessionEnded."""
         return [room for room in rooms if await is_unprotected(self._stream, room)]
 
-    async def version(self, domain: str, node_from: NodeFrom | None = None) -> str:
+    async def version(self, domain: str, shard: Shard) -> str:
         """Return the version of the server for `domain`, or `unknown`.
 
         Raises AttachError if the session ended. Any answer also proves that the server has processed the
         presence that was sent before. `node` becomes the name that `node_from` finds in it or in the
         handshake.
         """
-        node, build = await node_and_build(self._stream, domain, node_from)
+        node, build = await node_and_build(self._stream, domain, shard)
         self.node = node or self.node
         return build
 

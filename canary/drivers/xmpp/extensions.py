@@ -7,9 +7,9 @@ ends.
 from collections.abc import Container, Iterable, Mapping
 from xml.etree.ElementTree import Element
 
-from canary.config.records import NodeFrom
+from canary.config.records import Shard
 from canary.drivers import AttachError, SessionEnded
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.text import clean_text
 from canary.drivers.xmpp.xmlstream import CLIENT, StanzaError, XmlStream, element
 from canary.events import UNKNOWN, Canary
@@ -48,14 +48,17 @@ def data_form(fields: Mapping[str, str]) -> str:  # XEP-0004
     return element("x", {"xmlns": "jabber:x:data", "type": "submit"}, *filled)
 
 
-async def node_and_build(stream: XmlStream, domain: str, node_from: NodeFrom | None) -> tuple[str, str]:
+async def node_and_build(stream: XmlStream, domain: str, shard: Shard) -> tuple[str, str]:
     """Return the name of a new session's node or an empty text, and its version or `unknown`.
 
     Raises AttachError if the session ended.
     """
     software = await software_of(stream, domain)
-    build = clean_text(software.get("version", ""), VERSION_CHARS_MAX) or UNKNOWN
-    return named_node(node_from, stream.take_headers(), software), build
+    headers = stream.take_headers()
+    build = clean_text(software.get("version", ""), VERSION_CHARS_MAX)
+    if shard.build_from is not None:
+        build = named_build(shard.build_from, headers, software)
+    return named_node(shard.node_from, headers, software), build or UNKNOWN
 
 
 async def software_of(stream: XmlStream, domain: str) -> dict[str, str]:

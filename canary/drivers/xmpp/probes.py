@@ -103,7 +103,7 @@ class XmppProbes:
     """The base class of `XmppDriver`, which implements `ProbeDriver` and `RatedProbes`."""
 
     def __init__(self, shard: Shard, network: Network) -> None:
-        self._node_from = shard.node_from
+        self._shard = shard
         self._domain = shard.options["domain"]
         self._room_domain = shard.options["rooms"]
         self._archive_hint = "" if shard.options.get("archive") == small_archive.ALWAYS else None
@@ -170,7 +170,7 @@ class XmppProbes:
                     if self._room_domain:
                         await self._enter(session, channels)
                         session.needs = frozenset(session.rooms)
-                    node, session.build = await node_and_build(session.stream, self._domain, self._node_from)
+                    node, session.build = await node_and_build(session.stream, self._domain, self._shard)
                     session.node = node or session.node
             except (StanzaError, SessionEnded) as error:
                 raise AttachError(f"the login succeeded, but joining the rooms failed: {error}") from error

@@ -27,6 +27,7 @@ import trio
 from canary.drivers import AttachError, DriverError, OwnFault, SendRefused
 from canary.drivers.calls import CALL_S
 from canary.drivers.codes import code_of
+from canary.drivers.node_names import origin_of
 from canary.drivers.probes import (
     Action,
     Notice,
@@ -244,10 +245,11 @@ class Probe:
             self.begin()
         self._is_answered = True
         now, reason = trio.current_time(), f"{preface}{error}"
+        node, build = origin_of(error)
         if isinstance(error, SendRefused | AttachError | OwnFault):
-            self.report(Refused(self.id, now, reason, code=code_of(error)))
+            self.report(Refused(self.id, now, reason, code=code_of(error), node=node, build=build))
         else:  # the chat may have performed the action
-            self.report(Unanswered(self.id, now, reason, code=code_of(error)))
+            self.report(Unanswered(self.id, now, reason, code=code_of(error), node=node, build=build))
 
     def give_up(self, reason: str, cause: Excuse | None = None) -> None:
         """Report the probe as not judged. Results that the judge already has still count."""

@@ -28,12 +28,10 @@ from canary.events import (
     NodesReached,
     Outcome,
     Probed,
-    Refused,
     Settled,
     Stalled,
     Trial,
     Tried,
-    Unanswered,
     Verdict,
     Withdrawn,
 )
@@ -127,8 +125,8 @@ class Gate:
         match event:
             case Outcome():
                 self._messages.observe_outcome(event)
-            case Refused(excused=False) | Unanswered(bug=False):
-                self._messages.observe_failed_send(event.heartbeat)
+            case Trial(aspect=Aspect.SEND) if event.failed and event.heartbeat:
+                self._messages.observe_failed_send(event.heartbeat, event.labels.sender)
             case Settled(verdict=Verdict.REJECTED | Verdict.UNACKED):
                 self._messages.observe_unsent(event.heartbeat, event.route, event.labels)
             case Settled() if event.flags:  # it arrived twice, altered or out of order
@@ -140,7 +138,9 @@ class Gate:
             case Detached():
                 self._observe_detached(event)
             case Tried(excused=False) if session := self._sessions.open.get(event.canary):
-                self._observe_tried(event, session.build)
+                self._observe_tried(
+                    event, self._sessions.builds_of(event) if event.build else [session.build]
+                )
             case Trial(aspect=Aspect.LOOK):
                 error = KIND_TEXTS[event.failed] if event.failed else ""
                 self._calls.add(CallKind.LOOK, builds_of(event.labels), event.at, error)
@@ -205,12 +205,13 @@ class Gate:
         elif builds := self._sessions.builds_at_node_of(event):
             self._calls.add(CallKind.CONNECT, builds, event.at, event.reason)
 
-    def _observe_tried(self, event: Tried, build: str) -> None:
+    def _observe_tried(self, event: Tried, builds: Sequence[str]) -> None:
         call = CallKind.READ if event.aspect is Aspect.READ else CallKind.CONNECT
         if call is CallKind.CONNECT and not event.error:
             return  # its `Attached` has counted it
         if event.began_at > self._stalled_at:  # a call that overlaps a stall of the agent proves nothing
-            self._calls.add(call, (build,), event.at, event.error, event.remedy)
+            for build in sorted(set(builds)):
+                self._calls.add(call, (build,), event.at, event.error, event.remedy)
 
     def _observe_closed(self, message: OpenMessage) -> None:
         self._session_ends.observe_active_slot(message)
@@ -292,8 +293,11 @@ class Gate:
         if unknown:
             return (
                 f"the build at {', '.join(sorted(unknown)[:EXAMPLES_MAX])} is unknown and may be "
-                f"{self.candidate}: check that clients can attach there and that the node reports its build"
+                f"{self.candidate}: check that clients can attach there, and that each answer names "
+                "its build (`build_from`)"
             )
+        if (unplaced := self._messages.unplaced).missed and unplaced.clean_needed():
+            return f"{unplaced.missed} sends have failed at an unknown node, which may run {self.candidate}"
         if failed_calls := self._calls.doubt():
             return failed_calls
         for stratum, test in self._latencies.tests.items():

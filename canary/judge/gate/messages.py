@@ -15,7 +15,9 @@ silence: it was refused, or arrived twice, altered or out of order. A *clean* on
 from collections import defaultdict
 from collections.abc import Callable
 
-from canary.events import UNKNOWN, CanaryName, HeartbeatId, Labels, Outcome, Route
+from msgspec.structs import replace
+
+from canary.events import UNKNOWN, CanaryName, End, HeartbeatId, Labels, Outcome, Route
 from canary.judge.detector.rounds import EXCUSED, EXPECTED, OVERDUE
 from canary.judge.gate.builds import ComparedBuilds, builds_of
 from canary.judge.gate.decision import Coverage, stratum_text
@@ -47,6 +49,8 @@ class MessageTests:
         # The tests
         self.on_candidate = LossTest(hypotheses)
         self.on_baseline = LossTest(hypotheses)
+        self.unplaced = LossTest(hypotheses)
+        """The sends that the candidate has accepted, and those that have failed on an unknown build."""
         self.strata = defaultdict[Stratum, LossTest](lambda: LossTest(hypotheses))
         self._tests_by_path: dict[tuple[str, str, bool], tuple[LossTest, ...]] = {}
         """By the builds of sender and receiver, and whether both are on one node."""
@@ -89,11 +93,13 @@ class MessageTests:
             self._open[event.heartbeat] = OpenMessage(event.heartbeat, event.due_at)
         self._open[event.heartbeat].update(event)
 
-    def observe_failed_send(self, heartbeat: HeartbeatId) -> None:
-        """Count a send that was refused or not answered, on all routes of its open message."""
+    def observe_failed_send(self, heartbeat: HeartbeatId, sender: End) -> None:
+        """Count a send that was refused or not answered at `sender`, on all routes of its open message."""
         if message := self._open.get(heartbeat):
+            if sender.build == UNKNOWN:
+                self.unplaced.add(1, missed=True)
             for route, (_, labels) in message.routes.items():
-                self.observe_unsent(heartbeat, route, labels)
+                self.observe_unsent(heartbeat, route, replace(labels, sender=sender))
 
     def observe_unsent(self, heartbeat: HeartbeatId, route: Route, labels: Labels) -> None:
         # The build that should have accepted the message is at fault. So a send that the baseline has refused
@@ -146,6 +152,9 @@ class MessageTests:
                 return
             del self._open[message.id]
             self._on_closed(message)
+            live, labels = next(iter(message.routes.values()))
+            if live is not EXCUSED and labels.sender.build == self._builds.candidate:
+                self.unplaced.add(1, missed=False)
             for test, result in self._results(message).items():
                 test.add(result.receivers, result.missing)
 

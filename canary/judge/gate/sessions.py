@@ -6,7 +6,7 @@ The sides are the new build (the *candidate*) and the baseline builds. A *slot* 
 from collections.abc import Mapping
 from math import floor, inf
 
-from canary.events import Attached, CanaryName, Detached
+from canary.events import UNKNOWN, Attached, CanaryName, Detached, Tried
 from canary.judge.gate.builds import ComparedBuilds
 from canary.judge.gate.evidence import LossRange, LossTest, OpenMessage
 from canary.judge.gate.messages import EXAMPLES_MAX, WrongCounts
@@ -42,8 +42,16 @@ class GateSessions:
 
     def builds_at_node_of(self, attempt: Detached) -> list[str]:
         """Return the build of each open session on the node at which an attempt to connect has failed."""
+        if (call := attempt.attempt) and call.build and (call.node, call.build) != (UNKNOWN, UNKNOWN):
+            return self.builds_of(call)
         node = attempt.node or self._nodes.get(attempt.canary)
         return [session.build for session in self.open.values() if session.node == node]
+
+    def builds_of(self, call: Tried) -> list[str]:
+        """Return the builds that may have answered a call through a load balancer."""
+        if call.build != UNKNOWN:
+            return [call.build]
+        return [session.build for session in self.open.values() if call.node in (session.node, UNKNOWN)]
 
     def unreached_text(self) -> str:
         """Return a clause that names the nodes without a session and one error, or an empty string."""

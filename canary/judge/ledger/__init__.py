@@ -18,7 +18,7 @@ findings, and neither blocks or reads a clock.
     sessions.py, rollouts.py   the trials of sessions
     calls.py                   the trials of new connections and reads, with call_series.py, call_places.py,
                                reached.py and failing_reads.py
-    send_places.py             the node at which the trial of a send counts
+    send_places.py             the node at which a failed send counts
     round_trips.py             the network's round trip, for the record of a heartbeat
     remote.py                  which heartbeats other agents have sent, with remote_clock.py, remote_nodes.py
                                and remote_searches.py

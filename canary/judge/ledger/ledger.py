@@ -108,12 +108,12 @@ class Ledger:
         self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s, own_periods_s, own_down_s)
         self._presences = self._sessions.presences
         self.calls = CallJudge(self._presences, session_down_s, own_down_s)
-        self._send_places = SendPlaces()
+        self._send_places = SendPlaces(self._presences)
         self._entries = EntryTable(
             self._sessions, routes, heartbeats, oracles, remote_senders, kept or REMEMBERED_MAX
         )
         self._open = self._entries.open
-        self._report = HeartbeatReports(self._sessions, self._send_places)
+        self._report = HeartbeatReports(self._sessions)
         self._settler = EntrySettler(self._entries, self._report)
         self._fast_path = FastPath(self._report, self._settler)
         self._arrivals = ArrivalRules(self._entries, self._presences, self._report, self._settler)
@@ -192,7 +192,7 @@ class Ledger:
             entry.accepted_at = min(entry.accepted_at, at)
 
     def place_of_send(self, sender: End) -> End:
-        """Return the node and build at which a failed send of this sender counts; see `send_places.py`."""
+        """Return the node and build at which a later call of a probe counts; see `send_places.py`."""
         return self._send_places.place(self._presences[CanaryName(sender.canary)], sender)
 
     def advance(self, now: float) -> list[Finding]:
@@ -354,6 +354,7 @@ class Ledger:
                 self._accept(entry, fact)
                 self._record_send_result(entry, fact.at, None, ACCEPTED)
             case Refused(_, at, reason, excused):
+                self._place_failed_send(entry, fact)
                 entry.refused = True
                 entry.is_refusal_excused = excused
                 if excused:
@@ -361,6 +362,7 @@ class Ledger:
                 self._record_send_result(entry, at, Kind.REJECTED, reason, fact.code)
                 self._silence.excuse_routes(entry, at, Verdict.VOID if excused else Verdict.REJECTED, reason)
             case Unanswered(_, at, reason, bug):
+                self._place_failed_send(entry, fact)
                 entry.bug = bug
                 if bug:
                     entry.is_send_tried = True
@@ -368,6 +370,13 @@ class Ledger:
                 self._silence.excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
             case Looked():
                 self._add_lookup(entry, as_asker_sees(entry, fact))
+
+    def _place_failed_send(self, entry: LedgerEntry, answer: Refused | Unanswered | None) -> None:
+        """Label a heartbeat with the node at which its send has failed. `answer` is None at the deadline."""
+        sender = entry.sender
+        if sender and not sender.is_remote and entry.acked is None:
+            place = self._send_places.note_failed(sender.presence, entry.sender_end, entry.sent_at, answer)
+            entry.set_sending_node(*place)
 
     def _add_lookup(self, entry: LedgerEntry, looked: Looked) -> None:
         """Store the answer of a lookup, and report the trials that it decides, also of earlier lookups."""
@@ -380,7 +389,7 @@ class Ledger:
         """Record the accepting node, and schedule a lookup if the heartbeat is in the sample."""
         sender = entry.sender
         if sender and not sender.is_remote:
-            self._send_places.note_accepted(sender.presence, entry.sender_end.node, acked.node)
+            self._send_places.note_accepted(sender.presence, entry.sender_end, acked)
         entry.accept(acked)
         if sender is None or entry.lookups.expired:
             return
@@ -416,6 +425,8 @@ class Ledger:
     def _pass_deadline(self, entry: LedgerEntry, now: float) -> None:
         was_final = entry.is_answer_final
         entry.deadline_passed = True
+        if not was_final:
+            self._place_failed_send(entry, None)
         # This reports nothing if the send was answered, because each send has at most one trial.
         self._report.send(
             entry, now, Kind.UNACKED, "no answer by the deadline", ErrorCode(ErrorClass.TIMEOUT)

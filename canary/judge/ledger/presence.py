@@ -7,11 +7,12 @@ A `Detached` also reports a failed `attempt` to connect. It `is_orderly` if the 
 properly, is a `violation` if the chat broke its protocol, and a `bug` if the agent is at fault.
 """
 
+from collections.abc import Mapping
 from math import inf
 
 from msgspec import Struct
 
-from canary.events import UNKNOWN, Attached, Canary, Detached, End, Labels, Route, Shape
+from canary.events import UNKNOWN, Attached, Canary, CanaryName, Detached, End, Labels, Route, Shape
 
 OLD_S = 60.0
 """Age from which a session is labelled `old`."""
@@ -131,3 +132,9 @@ class Presence(Struct, eq=False):
             return False  # the first violation of a period stays
         # A bug of the agent or an orderly close may fail no trial, so it must not hide the earlier end.
         return not (fact.bug or fact.is_orderly)
+
+
+def builds_by_node(presences: Mapping[CanaryName, Presence], shard: str) -> dict[str, str]:
+    """Return the build of each named node of a shard that has a session."""
+    ends = (one.here for one in presences.values() if one.canary.shard == shard and one.session)
+    return {end.node: end.build for end in ends if end.node != UNKNOWN}

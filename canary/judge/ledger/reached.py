@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.events import UNKNOWN, Tried
+from canary.events import UNKNOWN, Refused, Tried, Unanswered
 
 CHANCE = 0.05
 """A node counts as unreached once so many calls have gone to the others that a random choice of nodes would
@@ -24,7 +24,7 @@ IN_A_ROW = 4
 """So many consecutive failed calls at one node are no chance, even if many calls work at the other nodes."""
 
 
-def answering_node(call: Tried, known: Container[str]) -> str:
+def answering_node(call: Tried | Refused | Unanswered, known: Container[str]) -> str:
     """Return the node of a call through a load balancer, or UNKNOWN. `known` are the nodes of sessions.
 
     If no node is left, HAProxy names `<NOSRV>`, and nginx answers HTTP 502 with the name of the whole group.
@@ -35,6 +35,13 @@ def answering_node(call: Tried, known: Container[str]) -> str:
     if is_bad_gateway and call.node not in known:
         return UNKNOWN
     return call.node
+
+
+def is_no_chance(nodes: int, calls: int) -> bool:
+    """Return whether a random choice among so many nodes would hardly skip one in so many calls."""
+    # It skips a given one of n nodes in k calls with the chance (1 - 1/n)^k. That it skips any is at most n
+    # times as likely. With 3 nodes, 11 calls bring that below `CHANCE`.
+    return nodes * (1 - 1 / nodes) ** calls <= CHANCE
 
 
 class FailureStreak(NamedTuple):
@@ -119,11 +126,7 @@ class ReachedNodes:
         unreached = connected - self._accepted.keys()
         if len(unreached) != 1 or self._accepted_at <= failed_at:
             return UNKNOWN
-        node_count = len(connected | self._accepted.keys())
-        # A random choice skips a given one of n nodes in k calls with the chance (1 - 1/n)^k. That it skips
-        # any is at most n times as likely. With 3 nodes, 11 accepted calls bring that below `CHANCE`.
-        chance_to_skip_any = node_count * (1 - 1 / node_count) ** self._accepted.total()
-        if chance_to_skip_any > CHANCE:
+        if not is_no_chance(len(connected | self._accepted.keys()), self._accepted.total()):
             return UNKNOWN
         (node,) = unreached
         return node

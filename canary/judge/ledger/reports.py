@@ -31,7 +31,6 @@ from canary.judge.batches import Batch, Expected, Successes
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.route_state import RouteState
-from canary.judge.ledger.send_places import SendPlaces
 from canary.judge.ledger.sessions import Sessions
 
 FLAG_KINDS = {
@@ -45,9 +44,8 @@ FLAG_KINDS = {
 class HeartbeatReports:
     """Each method appends the findings that it is named after to `out`."""
 
-    def __init__(self, sessions: Sessions, send_places: SendPlaces) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._send_places = send_places
         self.out: list[Finding | Batch] = []
         """The findings that the ledger will return. Each of its public methods begins a new list."""
 
@@ -105,19 +103,13 @@ class HeartbeatReports:
             return
         entry.is_send_tried = True
         heartbeat, sender = entry.heartbeat, entry.sender
-        # This end has no node while a load balancer may give each send to any node.
-        end = self._send_places.place(sender.presence, entry.sender_end)
         if failed is not None:
-            self._send_places.note_failed(sender.presence)
-            labels = Labels(heartbeat.shard, end, end, heartbeat.shape)
+            labels = Labels(heartbeat.shard, entry.sender_end, entry.sender_end, heartbeat.shape)
             self._trial(entry, Aspect.SEND, failed, sender.presence.route, labels, at, reason, code)
             return
         if entry.resumed:
             return
-        if end is entry.sender_end:  # the usual case, whose labels are cached
-            own_labels = entry.current_labels(sender, self._sessions.changes).own
-        else:
-            own_labels = (Labels(heartbeat.shard, end, end),)
+        own_labels = entry.current_labels(sender, self._sessions.changes).own
         took_s = max(at - entry.began_at, 0.0)
         self.out.append(
             Successes(

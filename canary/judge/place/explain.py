@@ -67,7 +67,7 @@ def explain(
         return Scope((), Rate(0, 0))
     # A call that no node has answered has an unknown node and build. That is an effect of its failure, so
     # "unknown" must not become a condition.
-    ignored_values = [UNKNOWN] if aspect in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ) else []
+    ignored_values = [UNKNOWN] if aspect in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ, Aspect.SEND) else []
     names = [name for name in ATTRIBUTES_OF[aspect] if name not in ignored]
     counts = CellCounts(counted, names, ignored_values)
     table = CellTable(counts, counts.every_cell, tolerated_loss)

@@ -9,21 +9,22 @@ import pytest
 from canary.config import Detection, Heartbeats
 from canary.events import (
     UNKNOWN,
+    Aspect,
     Attached,
     CanaryName,
     Detached,
     End,
     Flag,
     HeartbeatId,
+    Kind,
     Labels,
     Live,
     Outcome,
     Rate,
-    Refused,
     Route,
     Settled,
     Stalled,
-    Unanswered,
+    Trial,
     Verdict,
 )
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason, stratum_text
@@ -147,19 +148,21 @@ def test_a_message_that_is_refused_or_delivered_wrongly_counts_as_missing(verdic
     assert gate.advance(9.0) is decision  # the first decision is final
 
 
-@pytest.mark.parametrize(
-    ("build", "bug", "answer"),
-    [(NEW, False, GateAnswer.ROLL_BACK), (OLD, False, None), (NEW, True, None)],
-)
-def test_a_refused_send_counts_against_the_build_of_the_sending_node_only(build, bug, answer):
+def failed_send(name: HeartbeatId, at: float, end: End) -> Trial:
+    route = Route(CanaryName("s"), CanaryName("s"))
+    return Trial(Aspect.SEND, Kind.REJECTED, route, at, at, Labels("shard", end, end), name, "HTTP 500")
+
+
+@pytest.mark.parametrize(("build", "answer"), [(NEW, GateAnswer.ROLL_BACK), (OLD, None), (UNKNOWN, None)])
+def test_a_refused_send_counts_against_the_build_of_the_sending_node_only(build, answer):
     gate = new_gate()
     other = OLD if build == NEW else NEW
-    labels = Labels("shard", End("us", "n0", build), End("us", "n1", other))
+    labels = Labels("shard", End("us", "n2", other), End("us", "n1", other))  # those of the sessions
     route = Route(CanaryName("s"), CanaryName("r"))
     for number in range(3):
         name = HeartbeatId(f"e.s.{number}")
         gate.observe(Outcome(name, route, Live.EXPECTED, number, number, None, labels))
-        gate.observe(Unanswered(name, number, "500", bug))
+        gate.observe(failed_send(name, number, End("us", "n0", build)))
         gate.observe(Outcome(name, route, Live.EXCUSED, number, number, None, labels))
     decision = gate.advance(4.0)
     assert (decision.answer if decision else None) is answer
@@ -446,15 +449,12 @@ def test_the_examples_are_the_first_five_messages_that_the_candidate_lost():
     assert script.gate.give_up(9.0).examples == tuple(f"e.n0.{number}" for number in range(5))
 
 
-@pytest.mark.parametrize(
-    ("receiver", "excused", "missed", "missed_beside"),
-    [(NEW_NODE, False, 3, 0), (NEW_NODE, True, 0, 0), (OLD_NODE, False, 0, 3)],
-)
-def test_refused_sends_count_unless_they_are_excused(receiver, excused, missed, missed_beside):
+@pytest.mark.parametrize(("receiver", "missed", "missed_beside"), [(NEW_NODE, 3, 0), (OLD_NODE, 0, 3)])
+def test_refused_sends_count_on_the_side_of_their_node(receiver, missed, missed_beside):
     script = Script()
     for number in range(3):
         name = script.tell(number, Live.EXPECTED, sender=receiver, receiver=receiver)
-        script.gate.observe(Refused(name, number, "HTTP 500", excused))
+        script.gate.observe(failed_send(name, number, receiver))
         script.tell(number, Live.EXCUSED, sender=receiver, receiver=receiver)
     decision = script.gate.give_up(4.0)
     assert (decision.messages.missed, decision.messages_beside.missed) == (missed, missed_beside)
@@ -464,7 +464,7 @@ def test_a_refused_message_counts_on_each_path_to_its_receivers():
     script = Script()
     for receiver in (NEW_NODE, OLD_NODE):
         name = script.tell(0, Live.EXPECTED, receiver=receiver)
-    script.gate.observe(Refused(name, 0.0, "HTTP 500"))
+    script.gate.observe(failed_send(name, 0.0, NEW_NODE))
     assert [(path.clean, path.missed) for path in script.gate.coverage()] == [(0, 1), (0, 1)]
 
 
@@ -479,7 +479,7 @@ def test_a_refused_message_is_as_strong_evidence_as_a_message_that_all_receivers
     refused, silent = Script(), Script()
     for script in (refused, silent):
         script.tell(0, *ARRIVED, sender=End("us", "n2", NEW), receiver=End("us", "n2", NEW))
-    refused.gate.observe(Refused(refused.tell(1, Live.EXPECTED, receivers=6), 1.0, "HTTP 500"))
+    refused.gate.observe(failed_send(refused.tell(1, Live.EXPECTED, receivers=6), 1.0, NEW_NODE))
     refused.tell(1, Live.EXCUSED, receivers=6)
     silent.tell(1, *LOST, receivers=6)
     evidence = [script.gate.give_up(2.0).evidence for script in (refused, silent)]
@@ -654,3 +654,19 @@ def test_a_build_with_the_tolerated_loss_is_rejected_in_one_gate_of_a_thousand_a
     )
     print(f"{wrong} of {gates} gates wrong")
     assert wrong <= gates / 1000 + 3 * (gates / 1000) ** 0.5
+
+
+@pytest.mark.parametrize(("failures", "is_promoted"), [(0, True), (20, False)])
+def test_sends_that_fail_on_an_unknown_build_hold_the_rollout_and_blame_no_build(failures, is_promoted):
+    script = Script()
+    for number in range(200):
+        if number < failures:
+            name = script.tell(number, Live.EXPECTED)
+            script.gate.observe(failed_send(name, number, End("us", UNKNOWN, UNKNOWN)))
+            script.tell(number, Live.EXCUSED)
+        else:
+            script.tell(number, *ARRIVED)
+    decision = script.gate.give_up(201.0)
+    assert ("20 sends have failed at an unknown node" not in decision.text) is is_promoted
+    assert decision.answer is (GateAnswer.PROMOTE if is_promoted else GateAnswer.INCONCLUSIVE)
+    assert decision.messages.missed == decision.messages_beside.missed == 0

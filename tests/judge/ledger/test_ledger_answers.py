@@ -3,7 +3,6 @@
 import pytest
 
 from canary.events import (
-    UNKNOWN,
     Aspect,
     End,
     Kind,
@@ -33,8 +32,7 @@ def test_an_answer_is_one_trial_of_the_send_and_reports_an_earlier_arrival_with_
     assert arrived.live is Live.ARRIVED
     end = End("us-east", "node-3", "good-2", SENDER)
     assert arrived.labels.sender == rig.settled(beat)[0].labels.sender == end
-    anywhere = End("us-east", UNKNOWN, UNKNOWN, SENDER)  # the sender's session is on node-1
-    labels = Labels("us-east", anywhere, anywhere, beat.shape)
+    labels = Labels("us-east", end, end, beat.shape)
     assert rig.trials(Aspect.SEND) == [
         Trial(Aspect.SEND, None, Route(SENDER, SENDER), 0, 0.2, labels, beat.id, latency_s=0.2)
     ]

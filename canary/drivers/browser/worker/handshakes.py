@@ -1,4 +1,4 @@
-"""Collects what may name the node of a page: the first answers on its live connections.
+"""Collects what may name the node and the build of a page: the first answers on its live connections.
 
 The page itself and its other requests show nothing, because another node may have served them.
 """
@@ -11,16 +11,14 @@ from playwright.async_api import BrowserContext, CDPSession, Error, Page, Respon
 
 from canary.config.records import NodeFrom
 from canary.drivers.browser.messages import Visitor
-from canary.drivers.node_names import named_node
-
-GREETING_FRAMES = 3
-"""The frames of a connection that are searched for a field. Later ones may be the messages of users."""
+from canary.drivers.node_names import GREETING_FRAMES, named_build, named_node
 
 
 class Handshakes:
     def __init__(self, visitor: Visitor) -> None:
-        self.node = ""
-        """The value of `Visitor.node_field`."""
+        self.node = self.build = ""
+        """The values of `Visitor.node_field` and `Visitor.build_field`."""
+        self._reads_frames = bool(visitor.node_field or visitor.build_field)
         self._visitor = visitor
         self._headers: dict[str, str] = {}
         self._frames = Counter[WebSocket | None]()
@@ -29,7 +27,7 @@ class Handshakes:
     def follow(self, page: Page, devtools: CDPSession) -> None:
         devtools.on("Network.webSocketHandshakeResponseReceived", self._on_handshake)
         page.on("response", self._on_response)
-        if self._visitor.node_field:
+        if self._reads_frames:
             page.on("websocket", self._on_websocket)
 
     async def headers(self, context: BrowserContext) -> list[tuple[str, str]]:
@@ -51,7 +49,7 @@ class Handshakes:
         is_poll = "transport=polling" in response.url and response.request.method == "GET"
         if response.ok and (is_poll or response.request.resource_type == "eventsource"):
             self._add(response.headers)
-        if response.ok and is_poll and self._visitor.node_field and self._frames[None] < GREETING_FRAMES:
+        if response.ok and is_poll and self._reads_frames and self._frames[None] < GREETING_FRAMES:
             with suppress(Error):  # the page has closed
                 for packet in (await response.body()).split(b"\x1e"):
                     self._search(None, packet)
@@ -61,7 +59,10 @@ class Handshakes:
 
     def _search(self, websocket: WebSocket | None, frame: str | bytes) -> None:
         self._frames[websocket] += 1
-        if self._frames[websocket] <= GREETING_FRAMES and not self.node:
+        if self._frames[websocket] <= GREETING_FRAMES:
             data = frame.encode(errors="replace") if isinstance(frame, str) else frame
             body = data.lstrip(b"0123456789")  # Socket.IO writes the type of a packet before its JSON
-            self.node = named_node(NodeFrom("field", self._visitor.node_field), body=body)
+            if self._visitor.node_field and not self.node:
+                self.node = named_node(NodeFrom("field", self._visitor.node_field), body=body)
+            if self._visitor.build_field and not self.build:
+                self.build = named_build(NodeFrom("field", self._visitor.build_field), body=body)

@@ -177,7 +177,8 @@ class Tab:
         self._cleanup.callback((await self._watch.start()).cancel)
         self._is_ready, self._awaited, self._traffic.is_denied = True, None, False
         await self._contexts.keep(self._visitor, script, self._context)
-        return Opened(chars_max, await self._handshakes.headers(self._context), self._handshakes.node)
+        handshakes = self._handshakes
+        return Opened(chars_max, await handshakes.headers(self._context), handshakes.node, handshakes.build)
 
     async def _propose(self) -> Proposed:
         await self._page.add_init_script(NOTE_LIVE)

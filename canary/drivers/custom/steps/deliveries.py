@@ -131,14 +131,15 @@ class ChangedTexts:
         if self._is_described or (sent := dict(self._sent).get(heartbeat)) is None:
             return
         received = next((text for text in tagged_strings(event) if heartbeat in text), "")
-        tag = next((tag for tag in TAG.finditer(received) if tag[1] == heartbeat), None)
-        if tag is None:
+        tags = [tag for tag in TAG.finditer(received) if tag[1] == heartbeat]
+        if not tags:
             return
+        tag = tags[0]
         # The same string may have the messages of users before and after the heartbeat.
         beginnings = re.finditer(re.escape(sent[:12]), received[: tag.end()], re.IGNORECASE)
         begins_at = max((found.start() for found in beginnings), default=tag.start())
         is_cut = sent.startswith(received[begins_at:])
-        received = received[begins_at : tag.end()]
+        received = received[begins_at : len(received) if is_cut else tags[-1].end()]
         differences = (at for at, letter in enumerate(sent) if received[at : at + 1] != letter)
         start = max(next(differences, 0) - QUOTED_CHARS // 2, 0)
         sent_part, received_part = (clean_text(text[start:], QUOTED_CHARS) for text in (sent, received))
@@ -169,6 +170,8 @@ class StepDeliveries:
         """By canary: when its resumed event streams last lacked a heartbeat."""
         self.unsubscribed_at: dict[str, deque[float]] = {}
         """By canary: when the chat last ended its subscriptions."""
+        self.has_delivered_mark = False
+        """Whether a mark has confirmed a subscription, which shows that the description is right."""
         self.ids = MessageIds()
         self.forms = FirstForms()
         self.patience = Patience()

@@ -1,8 +1,8 @@
 """Runs the steps that send something over an open session: those of `send`, and those of `events`."""
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from typing import Any
 from uuid import uuid4
@@ -13,10 +13,8 @@ import trio
 from canary.backoff import names_rate_limit, retry_after_s
 from canary.drivers import (
     Accepted,
-    AttachError,
     DriverError,
     LoginExpired,
-    LoginHeld,
     SenderRefused,
     SendRefused,
     SendUnanswered,
@@ -26,7 +24,7 @@ from canary.drivers.codes import REFUSED_BY_CHAT, TIMEOUT, CodedError, http_code
 from canary.drivers.custom.accounts import Accounts, meaning_of_http, with_uuid
 from canary.drivers.custom.awaited import Awaited
 from canary.drivers.custom.connections import Connection, Room
-from canary.drivers.custom.description import DescribedStep, Description
+from canary.drivers.custom.description import PUBLIC, DescribedStep, Description
 from canary.drivers.custom.framings.framing import Meaning, OutgoingFrame
 from canary.drivers.custom.quoting import as_text
 from canary.drivers.custom.session import MARK, CustomSession
@@ -34,7 +32,7 @@ from canary.drivers.custom.steps.answers import NotTaken, taken
 from canary.drivers.custom.steps.deliveries import StepDeliveries
 from canary.drivers.custom.templates import Values, fill, matches
 from canary.drivers.logins.refusals import RefusingNodes, names_expiry
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import answered_by, named_build, named_node
 from canary.events import UNKNOWN, Canary, HeartbeatId
 
 ANSWER_S = CALL_S - 0.1
@@ -106,6 +104,17 @@ class _Suspicious(CodedError):
         self.login, self.answer, self.node = login, answer, node
 
 
+@contextmanager
+def _answered_by(node: str, build: str) -> Iterator[None]:
+    """As `answered_by`, also for the error inside `_Suspicious`."""
+    try:
+        with answered_by(node, build):
+            yield
+    except _Suspicious as suspicious:
+        suspicious.failure.node, suspicious.failure.build = node, build
+        raise
+
+
 @dataclass(slots=True)
 class _Conversation:
     """What the steps with `once` took for the messages of one canary to one room or person."""
@@ -126,9 +135,19 @@ def recipient_of(description: Description, session: CustomSession) -> dict[str, 
 
 
 class StepSender:
-    """Its methods raise as `Driver.send` does. None of them repeats a step."""
+    """Its methods raise as `Driver.send` does. None of them repeats a step.
 
-    def __init__(self, description: Description, accounts: Accounts, deliveries: StepDeliveries) -> None:
+    `build_at` returns the build of a node if a session on it shows that, or else an empty text.
+    """
+
+    def __init__(
+        self,
+        description: Description,
+        accounts: Accounts,
+        deliveries: StepDeliveries,
+        build_at: Callable[[str], str],
+    ) -> None:
+        self._build_at = build_at
         self._description = description
         self._accounts = accounts
         self._deliveries = deliveries
@@ -180,17 +199,13 @@ class StepSender:
     async def post_mark(self, session: CustomSession, room: Room, mark: str) -> None:
         """Send a text without waiting for its acknowledgement, while the session opens.
 
-        Raises AttachError, LoginHeld and OwnFault.
+        Raises as `Driver.send`, and AttachError if the login fails.
         """
         last = Submission(self._description.send, room, {"text": mark}, ack="")
         try:
             await self._send_copy(session, last, recipient_of(self._description, session), self._run)
         except _Suspicious as suspicious:
-            raise AttachError(str(suspicious.failure)) from None
-        except LoginHeld:
-            raise
-        except (SendRefused, SendUnanswered) as error:
-            raise AttachError(str(error)) from error
+            raise suspicious.failure from None
 
     async def can_send(self, session: CustomSession, room: Room) -> bool:
         """Return whether the chat accepts a text that is no heartbeat."""
@@ -266,13 +281,14 @@ class StepSender:
                 values |= result[1]
             session.post(connection, request)
             if not submission.ack:
-                return Accepted(trio.current_time(), *session.identity(values, connection.node)), values
+                return Accepted(trio.current_time(), *session.identity_of(connection, values)), values
             patience = self._deliveries.patience
-            waited_s = await _wait_for_answer(session, awaited, sent_at, patience.wait_s)
-            if awaited.may_be_refused:
-                patience.add_refused(submission.echo, sent_at)
-            awaited.stop_waiting()
-            result = _acknowledgement(session, awaited, waited_s)
+            with _answered_by(*session.identity_of(connection, values)):
+                waited_s = await _wait_for_answer(session, awaited, sent_at, patience.wait_s)
+                if awaited.may_be_refused:
+                    patience.add_refused(submission.echo, sent_at)
+                awaited.stop_waiting()
+                result = _acknowledgement(session, awaited, waited_s)
             patience.add_confirmed(awaited.at - sent_at)
             return result
 
@@ -307,15 +323,51 @@ class StepSender:
             response, at = await accounts.calls.send(*accounts.request(canary, step, values))
         except Redirected as redirect:  # it may lead to the login page
             raise _Suspicious(redirect, login) from None
-        document, status = accounts.read(canary, response, values), response.status_code
+        document = accounts.read(canary, response, values)
+        node, build = self._origin(session, step, values, response.headers, document)
+        with _answered_by(node, build):
+            self._require_accepted(step, values, login, response, document, node)
+        self._refusing[canary.name, step.name].note_accepted(node)
+        values = _with_taken(step, values, document, response.headers) | {"node": node, "build": build}
+        return Accepted(at, node, build), values
+
+    def _origin(
+        self,
+        session: CustomSession,
+        step: DescribedStep,
+        values: Values,
+        headers: httpx.Headers,
+        document: Any,
+    ) -> tuple[str, str]:
+        """Return the node and the build that have answered an HTTP step. `values` are its placeholders."""
+        names = {name: step.take[name] for name in PUBLIC & step.take.keys()}
+        node = named_node(self._accounts.node_from, headers, document)
+        build = named_build(self._accounts.build_from, headers, document)
+        own = taken(names, document, headers)
+        if not session.canary.is_balanced:
+            known_node, known_build = session.identity(values, session.node, session.build)
+            return session.identity(own, node or known_node, build or known_build)
+        # The request need not have reached the node of the session, or that of the login.
+        node, build = session.identity(own, node, build)
+        return node, (self._build_at(node) or UNKNOWN) if build == UNKNOWN else build
+
+    def _require_accepted(
+        self,
+        step: DescribedStep,
+        values: Values,
+        login: Values,
+        response: httpx.Response,
+        document: Any,
+        node: str,
+    ) -> None:
+        status = response.status_code
 
         def text(problem: str) -> str:
-            return accounts.failure_text(step, problem, response, values)
+            return self._accounts.failure_text(step, problem, response, values)
 
         if status == 429:
             again_s = retry_after_s(response.headers.get("retry-after", ""))
             raise SenderRefused(text("was refused"), again_s, code=http_code(status))
-        node = named_node(accounts.node_from, response.headers, document)
         meaning = meaning_of_http(step, document, values)
         is_described = step.refused is not None and matches(step.refused, document, values)
         is_refused = is_described or (response.is_success and meaning is Meaning.REFUSAL)
@@ -325,11 +377,6 @@ class StepSender:
             raise SendUnanswered(text("got another answer"), code=http_code(status) or REFUSED_BY_CHAT)
         if step.expect is not None and not matches(step.expect, document, values):
             raise _Suspicious(SendUnanswered(text("got another answer")), login, answer=document, node=node)
-        self._refusing[canary.name, step.name].note_accepted(node)
-        if node or (canary.is_balanced and accounts.node_from):
-            values["node"] = node or UNKNOWN  # the request need not have reached the session's node
-        values = _with_taken(step, values, document, response.headers)
-        return Accepted(at, *session.identity(values)), values
 
 
 def excused_by_expiry(failure: DriverError) -> DriverError:
@@ -381,7 +428,7 @@ def _acknowledgement(session: CustomSession, awaited: Awaited, waited_s: float) 
         failure = SendUnanswered(session.failure_text(awaited, "got another answer"))
         raise _Suspicious(failure, awaited.values, answer=answer.content)
     values = _with_taken(awaited.step, awaited.values, answer.content, httpx.Headers())
-    return Accepted(awaited.at, *session.identity(values, awaited.connection.node)), values
+    return Accepted(awaited.at, *session.identity_of(awaited.connection, values)), values
 
 
 def _with_taken(step: DescribedStep, values: Values, answer: Any, headers: httpx.Headers) -> dict[str, Any]:

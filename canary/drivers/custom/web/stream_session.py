@@ -16,7 +16,7 @@ from canary.drivers.custom.connections import Connection
 from canary.drivers.custom.event_stream import BUFFERED, ENDED, EventStream, StreamClosed
 from canary.drivers.custom.session import CustomSession
 from canary.drivers.custom.steps.answers import taken
-from canary.drivers.node_names import named_node
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.websocket import CHECK_EVERY_S
 from canary.events import HeartbeatId
 
@@ -89,7 +89,8 @@ class EventStreamSession(CustomSession):
     def _node_and_build(self, connection: Connection) -> tuple[str, str]:
         headers = _stream_of(connection).headers
         values = taken(self._description.connect.take, None, headers)
-        return self.identity(values, named_node(connection.node_from, headers))
+        node, build = named_node(connection.node_from, headers), named_build(connection.build_from, headers)
+        return self.identity(values, node, build)
 
     def _lacks_heartbeat(self, connection: Connection, since: float, until: float) -> bool:
         return self._gets_heartbeats(connection) and any(
