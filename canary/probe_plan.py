@@ -36,6 +36,8 @@ MEMBERSHIP_CALLS = 3
 IN_COMMON_CHANNEL = (Role.PROBER, Role.PEER, Role.VISITOR)
 ADDRESSED = (Role.READER, Role.AWAY, Role.OFFLINE, Role.IDLE, Role.LONG_IDLE)
 """Each of these users has a channel of its own, in which the peers send to it."""
+ALONE = (Role.STARTER, Role.ASKER)
+"""Each of these users is the only member of its channel."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +181,7 @@ def _team(shard: Shard, entries: Sequence[Entry]) -> Team:
         for user in of_role:
             if role in ADDRESSED:
                 channels[team.own_channel(user)] = (*users[Role.PEER], user)
-            elif role is Role.STARTER or (role is Role.PROBER and changes_membership(shard.functions)):
+            elif role in ALONE or (role is Role.PROBER and changes_membership(shard.functions)):
                 channels[team.own_channel(user)] = (user,)
     return team
 

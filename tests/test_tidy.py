@@ -74,6 +74,7 @@ ARROWS = {
     "conformance": {"fleet", "errors", "capabilities", "config", "drivers", "events", "functions", "wire"},
     "fleet": {
         "extra_budget",
+        "lists",
         "bounded",
         "memory",
         "supervision",

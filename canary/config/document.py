@@ -397,6 +397,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
     has_secret = driver.needs_secret or table.any_of("secret", "secret_env", "secret_file")
     token_command = _token_command(table) if driver.user_claim or driver.opaque_tokens else ()
     home = table.name("region", regions[0].name if len(regions) == 1 else table.key)
+    entries = _front_door(table, driver) if table.has("url") else _nodes(table, driver)
     shard = Shard(
         name=table.key,
         region=home,
@@ -405,14 +406,14 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         options={option.name: _option(table, option) for option in driver.options},
         secret=Secret("") if token_command or not has_secret else table.secret("secret"),
         channel=table.text("channel", "canary:heartbeats"),
-        entries=_front_door(table, driver) if table.has("url") else _nodes(table, driver),
+        entries=entries,
         token_command=token_command,
         proxy=read_proxy(table),
         headers=read_headers(table.section("headers"), driver.headers),
         ca_file=table.file("ca_file"),
         certificate_file=table.file("certificate_file"),
         key_file=table.file("key_file"),
-        functions=read_functions(table, driver, probes),
+        functions=read_functions(table, driver, probes, len(entries)),
         secrets={
             key: table.secret(key, header_value)
             for key in driver.secrets

@@ -1,15 +1,18 @@
 """Reads `[probes]` with its tables `[probes.NAME]`, and the key `functions` of a shard."""
 
 from dataclasses import replace
+from math import ceil
 
 from canary.capabilities import Capabilities
 from canary.config.addresses import listen_address
-from canary.config.records import Probes, ProbeSettings, Shard
+from canary.config.records import Probes, ProbeSettings, ReplyLimits, Shard
 from canary.config.table import WEB, Table, suggestion
 from canary.functions import FUNCTIONS, LOGIN, TEXT, Function, Trait
 
 LIMITED_LOGINS = 3
 """Where logins are limited, all probers together make at most this many by default in the shortest period."""
+
+DAY_S = 86_400
 
 
 def read_probes(section: Table) -> Probes:
@@ -32,15 +35,19 @@ def read_probes(section: Table) -> Probes:
         )
     period_s = section.duration("period", 0.0)
     names = [name for name in section if name not in section.known and section.is_table(name)]
-    tables = tuple(_settings(section, name) for name in names)
+    tables, reply = [], ReplyLimits()
+    for name in names:
+        table = section.section(name)
+        if name not in FUNCTIONS:
+            section.problem(name, _unknown(name))
+        elif Trait.COSTS_MONEY in FUNCTIONS[name].traits:
+            reply = ReplyLimits(table.count("per_day", reply.per_day), table.duration("slow", reply.slow_s))
+        tables.append(_settings(table, name))
     section.close()
-    return Probes(listen, url, period_s, tables)
+    return Probes(listen, url, period_s, tuple(tables), reply)
 
 
-def _settings(section: Table, name: str) -> ProbeSettings:
-    if name not in FUNCTIONS:
-        section.problem(name, _unknown(name))
-    table = section.section(name)
+def _settings(table: Table, name: str) -> ProbeSettings:
     settings = ProbeSettings(
         name,
         table.duration("period", None) if table.has("period") else None,
@@ -51,10 +58,10 @@ def _settings(section: Table, name: str) -> ProbeSettings:
     return settings
 
 
-def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[Function, ...]:
+def read_functions(shard: Table, driver: Capabilities, probes: Probes, entries: int) -> tuple[Function, ...]:
     """Return the functions that a shard lists, in the order of `FUNCTIONS`.
 
-    Each has the settings that apply to this shard.
+    Each has the settings that apply to this shard, which has so many `entries`.
     """
     names = [name for name in shard.texts("functions", (), "a list of names") if name != TEXT]
     names += [name for name, support in driver.functions.items() if support.is_described]
@@ -62,7 +69,7 @@ def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[
         if problem := _problem(name, shard, driver, probes):
             shard.problem("functions", problem)
     usable = [name for name in FUNCTIONS if name in names and name in driver.functions]
-    functions = tuple(function_of(name, driver, probes) for name in usable)
+    functions = tuple(function_of(name, driver, probes, entries) for name in usable)
     for function in functions:
         if function.deadline_s > function.period_s:
             problem = (
@@ -93,14 +100,18 @@ def with_login_probe(shard: Shard, table: Table, probes: Probes) -> Shard:
     return replace(shard, functions=(login, *shard.functions))
 
 
-def function_of(name: str, driver: Capabilities, probes: Probes) -> Function:
+def function_of(name: str, driver: Capabilities, probes: Probes, entries: int = 1) -> Function:
     """Return the record of a function that the driver has.
 
-    It has the driver's shortest period and the settings of `[probes.NAME]`.
+    It has the driver's shortest period and the settings of `[probes.NAME]`. The default period of a function
+    that costs money is so long that the probes through all `entries` stay within `per_day`.
     """
     record = FUNCTIONS[name]
     given = next((table for table in probes.tables if table.name == name), ProbeSettings(name))
     default_period_s = max(record.period_s, probes.period_s, driver.functions[name].period_min_s)
+    if Trait.COSTS_MONEY in record.traits:
+        regular_per_day = max(probes.reply.per_day - probes.reply.extra_per_day, 1)
+        default_period_s = max(default_period_s, ceil(DAY_S * entries / regular_per_day))
     return replace(
         record,
         period_s=given.period_s or default_period_s,

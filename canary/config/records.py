@@ -716,6 +716,21 @@ class ProbeSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplyLimits:
+    """The keys that only `[probes.reply]` has."""
+
+    per_day: int = 1000
+    """The most questions that an agent asks on one shard in a day, from midnight UTC."""
+    slow_s: float = 3.0
+    """A part of a reply is slow above this time, in an agent only if that is also three times the usual."""
+
+    @property
+    def extra_per_day(self) -> int:
+        """How many of `per_day` may be asked outside the period: after a failure, or at a start."""
+        return self.per_day // 5
+
+
+@dataclass(frozen=True, slots=True)
 class Probes:
     """Settings that apply to the tests of all chat functions, such as edits and search."""
 
@@ -732,6 +747,7 @@ class Probes:
     A longer one saves calls, and delays the page.
     """
     tables: tuple[ProbeSettings, ...] = ()
+    reply: ReplyLimits = ReplyLimits()
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,6 +62,12 @@ NOT_CONNECTED = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 RETURNS_REDIRECTS = "canary.returns_redirects"
 """The key of a request's extensions that is True if the caller handles redirects."""
 
+STREAM_TO = "canary.stream_to"
+"""The key of a request's extensions with a function that gets a successful answer before its body is read.
+
+The function's owner must read and close `response.stream`. The call returns the answer with an empty body.
+"""
+
 JUNK = (ValueError, RecursionError)
 """What `msgspec` raises for bytes of an unexpected form: its own errors are ValueErrors."""
 NOT_PERMITTED = (401, 403, 404, 405, 501)
@@ -264,15 +270,20 @@ class Calls:
                 response = await self._transport(canary).handle_async_request(request)
                 response.request, stream = request, response.stream
                 assert isinstance(stream, httpx.AsyncByteStream)
+                stream_to = request.extensions.get(STREAM_TO) if response.is_success else None
                 try:
+                    if stream_to is not None:
+                        stream_to(response)
                     if "set-cookie" in response.headers:
                         self._keep_cookies(canary, response)
                     _reject_redirect(response)
                     if challenge := challenge_in(canary.url, response.status_code, response.headers):
                         raise challenge
-                    return _ReadResponse(response, await read_body(response, ANSWER_BYTES_MAX))
+                    body = b"" if stream_to else await read_body(response, ANSWER_BYTES_MAX)
+                    return _ReadResponse(response, body)
                 finally:
-                    await stream.aclose()
+                    if stream_to is None:
+                        await stream.aclose()
         except (httpx.RequestError, trio.TooSlowError, Redirected, Challenged):
             raise
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer

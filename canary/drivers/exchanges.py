@@ -27,15 +27,15 @@ from canary.events import Canary
 
 
 @contextmanager
-def sending() -> Iterator[None]:
-    """Limit a `with` block that sends a heartbeat to 5 s, and convert its errors.
+def sending(limit_s: float = CALL_S) -> Iterator[None]:
+    """Limit a `with` block that sends a heartbeat to `limit_s`, and convert its errors.
 
     Put the whole send into the block, with the attach if there is no session yet. AttachError becomes
     SendRefused, because nothing was sent. SessionEnded and the timeout become SendUnanswered. LoginExpired
     and other errors pass unchanged.
     """
     try:
-        with chat_timeout(CALL_S):
+        with chat_timeout(limit_s):
             yield
     except AttachError as error:
         raise SendRefused(f"no session: {error}") from error
@@ -44,7 +44,7 @@ def sending() -> Iterator[None]:
     except SessionEnded as error:
         raise ended_unanswered(error) from error
     except trio.TooSlowError:
-        raise late_answer() from None
+        raise late_answer(limit_s) from None
     except WaitedTooLong:
         raise LoginHeld("the send has waited too long for a token or for its turn") from None
 
@@ -55,9 +55,9 @@ def ended_unanswered(error: Exception) -> SendUnanswered:
     return SendUnanswered(f"the session ended before an answer came: {error}", code=code)
 
 
-def late_answer() -> SendUnanswered:
-    """Return the error for a heartbeat that the chat did not answer within 5 s."""
-    return SendUnanswered(f"no answer within {CALL_S:g} s", code=TIMEOUT)
+def late_answer(limit_s: float = CALL_S) -> SendUnanswered:
+    """Return the error for a heartbeat that the chat did not answer within `limit_s`."""
+    return SendUnanswered(f"no answer within {limit_s:g} s", code=TIMEOUT)
 
 
 @contextmanager

@@ -95,7 +95,7 @@ def unpacked(value: Any) -> Any:
 def pick(document: Any, path: str) -> Any:
     """Return the part of a document at a dotted path such as `data.rooms.0.id`, or None.
 
-    The path `.` is the whole document.
+    The path `.` is the whole document, and `-1` is the last item of a list.
     """
     for key in filter(None, path.split(".")):
         document = unpacked(document)
@@ -103,6 +103,8 @@ def pick(document: Any, path: str) -> Any:
             document = document.get(key)
         elif isinstance(document, list) and key.isdecimal() and int(key) < len(document):
             document = document[int(key)]
+        elif isinstance(document, list) and key == "-1" and document:
+            document = document[-1]
         else:
             return None
     return document

@@ -12,7 +12,7 @@ takes it for a heartbeat.
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol, runtime_checkable
 
@@ -317,6 +317,61 @@ class DisablePush(Action):
 
 
 @dataclass(frozen=True, slots=True)
+class Ask(Action):
+    """Ask the assistant the configured question. The user has a session. `Performed.reply` has the reply."""
+
+
+@dataclass(frozen=True, slots=True)
+class EndConversation(Action):
+    """Delete what the `Ask` with the id `question` has created, also if it has failed."""
+
+    question: str
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """One event of an assistant's reply. Never log, store or quote its text."""
+
+    at: float
+    """When it arrived, in monotonic seconds."""
+    text: str = field(default="", repr=False)
+    is_whole: bool = False
+    """Whether `text` is all of the reply so far. Otherwise it follows the earlier chunks."""
+    number: int | None = None
+    """The chat's number of the chunk. The first has 0 or 1."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplyEnd:
+    """The event that ends an assistant's reply."""
+
+    at: float
+    text: str | None = field(default=None, repr=False)
+    """The whole reply, if the event has it."""
+    count: int | None = None
+    """How many chunks the chat has sent, if the event has that."""
+    problem: str = ""
+    """Why the reply is not complete, as a clause for people. Empty for a regular end."""
+
+
+class IncomingReply(Protocol):
+    """The reply to an `Ask`, while it arrives."""
+
+    asked_at: float
+    """When the question was sent, in monotonic seconds."""
+    expected: str
+    """The text that the reply must contain."""
+
+    async def receive(self) -> Chunk | ReplyEnd:
+        """Wait for the next event of the reply."""
+        ...
+
+    async def aclose(self) -> None:
+        """Stop reading. The fleet calls this in any case."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
 class Performed:
     """The chat's answer to an action."""
 
@@ -334,6 +389,7 @@ class Performed:
     """What later actions, of any user, need to refer to the message or file."""
     found: frozenset[str] = frozenset()
     data: bytes = b""
+    reply: IncomingReply | None = None
 
 
 class ProbeSession(Protocol):

@@ -439,6 +439,17 @@ class MaintenanceChanged(Struct, frozen=True, gc=False):
     at: float
 
 
+class ReplyPart(Word):
+    """The times of an assistant's reply that canary measures."""
+
+    FIRST_CHUNK = "first chunk"
+    """From the question to the first text."""
+    LONGEST_PAUSE = "longest pause"
+    """The longest time between two chunks, or between the last one and the end."""
+    TOTAL = "total"
+    """From the question to the end."""
+
+
 class ProbeStep(Struct, frozen=True, gc=False):
     """One step in the test of a chat function, such as editing.
 
@@ -461,11 +472,13 @@ class ProbeStep(Struct, frozen=True, gc=False):
     function has worked.
     """
     is_slow: bool = False
-    """True if the call reads or uploads, and took longer than a user would wait."""
+    """True if a read, an upload or a part of a reply took longer than a user would wait."""
     is_rate_limited: bool = False
     """True if a rate limit keeps refusing the call, although canary keeps to it."""
     code: ErrorCode | None = None
     """The class of `error`, if it has one."""
+    part: ReplyPart | None = None
+    """Set if the step is a part of an assistant's reply."""
 
 
 class Excused(Struct, frozen=True, gc=False):

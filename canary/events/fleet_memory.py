@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from canary.events.facts import Oracle
+from canary.events.facts import Oracle, ReplyPart
 from canary.events.heartbeats import CanaryName, IncidentId
 from canary.events.passwords import Passwords
 from canary.events.verdicts import Kind
@@ -85,6 +85,18 @@ class Trail(Struct):
     """Those of `kept` that are no witnesses. They may move to a node that has no canary."""
 
 
+class AskedQuestions(Struct):
+    """The questions to the assistant of one shard."""
+
+    day: int = 0
+    """The day in UTC that the numbers count, in days since 1970."""
+    asked: int = 0
+    extra: int = 0
+    """Those of `asked` that were not in a regular round."""
+    times_s: dict[ReplyPart, list[float]] = {}
+    """Those of the latest replies that have passed, the oldest first."""
+
+
 class FleetMemory(Struct):
     """What a fleet needs after a restart to go on testing where it has failed.
 
@@ -117,3 +129,5 @@ class FleetMemory(Struct):
     """By shard, and by the node behind a load balancer. `unknown` stands for the whole shard."""
     rooms: dict[str, set[str]] | None = None
     """By shard, the rooms into which heartbeats were sent. None in journals that did not record them."""
+    questions: dict[str, AskedQuestions] = {}
+    """By shard."""

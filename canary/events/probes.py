@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from canary.events.errors import ErrorCode
-from canary.events.facts import Excuse, ProbeStep
+from canary.events.facts import Excuse, ProbeStep, ReplyPart
 from canary.events.heartbeats import CanaryName, End, HeartbeatId, Route
 from canary.events.verdicts import Kind
 
@@ -62,6 +62,12 @@ class Probed(Struct, frozen=True, gc=False):
     def is_judged(self) -> bool:
         """True if there is an observation, and all are judged."""
         return bool(self.observations) and all(observation.is_judged for observation in self.observations)
+
+    @property
+    def reply_times_s(self) -> dict[ReplyPart, float]:
+        """The time of each part of an assistant's reply that has arrived, also if it was slow."""
+        arrived = (step for step in self.steps if step.is_slow or not step.error)
+        return {step.part: step.at - step.began_at for step in arrived if step.part}
 
 
 class ProbesDue(Struct, frozen=True, gc=False):

@@ -201,6 +201,7 @@ def probes_of(
         budgets,
         placements.needs_new_session,
         fleet.gap_s,
+        fleet.memory.questions,
     )
     reporters = {
         shard: Reporter(

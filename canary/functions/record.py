@@ -27,6 +27,8 @@ class Role(Enum):
     """Has a session that gets no event between two probes."""
     LONG_IDLE = "rest"
     """Has a session that gets no event for many minutes."""
+    ASKER = "ask"
+    """Opens a session, and asks the assistant a question in a channel of its own."""
 
 
 class Reach(Enum):
@@ -100,6 +102,8 @@ class Trait(Flag):
     """The configuration sets this for a function that the shard does not list. Its user has no session and no
     channel, and a check or a gate leaves it out. Without a result it is named as not tested, and the agent is
     still green."""
+    COSTS_MONEY = auto()
+    """A probe is a question to a model. It is made only on request, and counts against `per_day`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

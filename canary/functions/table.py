@@ -438,6 +438,25 @@ _RECORDS = (
         ),
         traits=Trait.NONE,
     ),
+    Function(
+        name="reply",
+        title="the assistant's replies",
+        works="the reply to a question begins, does not stall, is complete, and has the expected text",
+        period_s=600.0,
+        deadline_s=DEADLINE_S,
+        pages=True,
+        quick=True,
+        users=Participants(actor=Role.ASKER, receivers=(Role.ASKER,), reach=Reach.OWN),
+        shared_step=None,
+        cost=Cost(calls=2, messages=1, deletions=0, reads=0),
+        wording=FunctionWording(
+            noun="assistant replies",
+            check="the model, its quota, and how the nodes pass its replies on",
+            missing="[do|did] not begin or [do|did] not end",
+            wrong="[are|were] incomplete or wrong",
+        ),
+        traits=Trait.NEEDS_NEW_SESSION | Trait.EXCLUSIVE | Trait.COSTS_MONEY,
+    ),
 )
 
 FUNCTIONS = {function.name: function for function in _RECORDS}

@@ -53,7 +53,7 @@ async def test_a_function_is_left_out_only_if_it_is_switched_off_or_fails_again_
     monkeypatch.setattr(init_functions, "probe_once", probe_once)
     choice = await try_functions(configured(), "-test")
     assert nodes == ["n1", "n2", "n3"]
-    assert choice.left_out.keys() == {"login", "push", "webhook", "search", "typing", "thread"}
+    assert choice.left_out.keys() == {"login", "push", "webhook", "search", "typing", "thread", "reply"}
     assert {"edit", "delete", "reaction", "idle_session"} <= set(choice.listed)
     assert choice.left_out["typing"] == "switched off in the chat: switch it on"
     assert choice.left_out["search"].startswith("failed in the trial: why")

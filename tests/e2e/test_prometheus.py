@@ -304,7 +304,9 @@ def test_pushed_metrics_cause_the_same_page(seen):
 def test_every_panel_of_the_dashboard_has_data(seen, panel, server):
     for query in queries(panel):
         # These agents lose no row, have no bug and probe no function. Their incident is over.
-        is_empty = re.search("canary_(journal_dropped|bugs_|function_|probe_|incident_share)", query)
+        is_empty = re.search(
+            "gen_ai_|canary_(journal_dropped|bugs_|function_|probe_|reply_|incident_share)", query
+        )
         assert getattr(seen, server).ask(query) or is_empty, query
 
 

@@ -39,7 +39,7 @@ from canary.events import (
     Tried,
     Unanswered,
 )
-from canary.functions import FUNCTIONS, TEXT
+from canary.functions import FUNCTIONS, TEXT, Trait
 from canary.judge.detector import SUSPECT_ENDS
 from canary.judge.detector.evidence import HEALTHY
 from canary.judge.incident.carry_over import can_continue
@@ -263,7 +263,9 @@ def test_a_function_whose_users_cannot_connect_is_unmeasured_and_neither_detache
 
 
 def test_the_rates_of_false_pages_add_up_to_the_budget_and_a_healthy_function_is_not_suspect():
-    plan = plan_with(FUNCTIONS, shards=2, detection=Detection(suspect_budget_s=60.0))
+    # A function that costs money uses only a part of its share.
+    free = [name for name, function in FUNCTIONS.items() if Trait.COSTS_MONEY not in function.traits]
+    plan = plan_with(free, shards=2, detection=Detection(suspect_budget_s=60.0))
     budgets = [detection_of_function(plan.config.detection, group, len(plan.probes)) for group in plan.probes]
     text = detection_of_text(plan.config.detection, 1.0)
     rate = sum(1 / one.page_budget_s for one in (text, *budgets))

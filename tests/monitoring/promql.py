@@ -89,7 +89,7 @@ def check_names(expression: str) -> None:
     bare = re.sub(r'"[^"]*"', '""', expression)
     known: set[str] = set()
     for name, matchers in re.findall(
-        r"(?<![\w:])((?:\w+:)?(?:canary|process|up|ALERTS)(?:_\w+)?(?::\w+)?)\b(\{[^}]*\})?", bare
+        r"(?<![\w:])((?:\w+:)?(?:canary|gen_ai|process|up|ALERTS)(?:_\w+)?(?::\w+)?)\b(\{[^}]*\})?", bare
     ):
         labels = labels_of(name, recorded)
         known |= labels

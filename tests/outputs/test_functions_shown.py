@@ -24,6 +24,7 @@ from canary.outputs.metrics.definitions import (
     FUNCTION_RECOVERING,
     FUNCTION_STATE,
     OF_FUNCTIONS,
+    OF_REPLIES,
     PROBES,
 )
 from canary.outputs.metrics.functions import FunctionMetrics
@@ -170,7 +171,9 @@ def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
         == [len(points) for points in planned.values()]
         == [18, 1, 1, 2, 1]
     )
-    assert all(len(labels) == len(one.labels) for one in OF_FUNCTIONS for labels in found[one])
+    assert all(
+        len(labels) == len(one.labels) for one in {*OF_FUNCTIONS} - {*OF_REPLIES} for labels in found[one]
+    )
     assert found[PROBES]["us-east", "typing", NODES[0], NODES[1], "failed"] == 1
     assert found[FUNCTION_INCIDENTS] == {
         ("us-east", "typing", "page"): 0,

@@ -99,6 +99,7 @@ SAMPLES = (
     [probes]
     url = "http://a"
     name = {period = "1s", deadline = "1s", pages = true}
+    reply = {}
     """,
 )
 """Configuration files from which the reader finds every key. They need only contain what is below a name that

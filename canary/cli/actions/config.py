@@ -10,7 +10,7 @@ import msgspec
 
 from canary.cli.actions.config_details import DIRECT, details, kept_s
 from canary.cli.actions.config_screen import screen
-from canary.cli.actions.costs import application_lines, budget_lines
+from canary.cli.actions.costs import application_lines, budget_lines, questions_per_day
 from canary.cli.actions.footprint import footprints
 from canary.cli.actions.node_times import cut_off_lines, cut_off_times, nameless_warning, session_lines
 from canary.cli.actions.pitfalls import pitfall_warnings, storage_warnings
@@ -80,6 +80,7 @@ def config(
                 "promises": msgspec.to_builtins(promised),
                 "cut_off_times": msgspec.to_builtins(cut_off_times(plan, promised)),
                 "function_delays": msgspec.to_builtins(function_delays(plan)),
+                "questions_per_day": questions_per_day(plan),
                 "false_alarms": _budgets(plan),
                 "control": list(plan.config.agent.control),
                 "ways": ways,

@@ -8,7 +8,7 @@ from rich.text import Text
 
 from canary.cli.actions.alert_times import alert_times
 from canary.cli.actions.config_sending import period_text, sending_lines
-from canary.cli.actions.costs import bill_lines, extra_line, millions
+from canary.cli.actions.costs import bill_lines, extra_line, millions, question_lines
 from canary.cli.actions.node_times import drain_lines, sessions_max
 from canary.cli.actions.routing import routing_lines
 from canary.config import Shard
@@ -51,6 +51,7 @@ def screen(
     for beside in further:
         yield f"Accounts and calls include a further agent: canary run --instance {beside.instance}"
     yield from bill_lines(config, usage)
+    yield from question_lines(plan)
     yield extra_line(plan)
     yield ""
     yield FittedTable(_time_table(plan, promised))

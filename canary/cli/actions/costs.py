@@ -9,7 +9,9 @@ from math import ceil, inf
 from random import Random
 
 from canary.config import Config, Shard
+from canary.config.probes import DAY_S
 from canary.extra_budget import REFILL_S, RESERVE, Extra, ExtraBudget
+from canary.functions import Trait
 from canary.lists import first_names_text, list_text
 from canary.plan import Plan, make_plan
 from canary.usage import Periods, Usage, periods_within, total_usage, usage_of
@@ -34,6 +36,26 @@ def application_lines(plan: Plan, only_excess: bool = False) -> Iterator[str]:
                 f"make the periods {factor} times as long, which leaves half of it."
             )
         yield line
+
+
+def questions_per_day(plan: Plan) -> dict[str, int]:
+    """Return how many questions the assistant of each shard gets in a day, by the period alone."""
+    paid = [group for group in plan.probes if Trait.COSTS_MONEY in group.function.traits]
+    return {group.shard: ceil(len(group.routes) * DAY_S / group.function.period_s) for group in paid}
+
+
+def question_lines(plan: Plan) -> Iterator[str]:
+    """Yield a line for each shard whose assistant gets questions."""
+    per_day = plan.config.probes.reply.per_day
+    for shard, regular in questions_per_day(plan).items():
+        if regular <= per_day:
+            yield f"The assistant of {shard} gets {regular} questions a day; `per_day` allows {per_day}."
+        else:
+            hours = 24 * per_day / regular
+            yield (
+                f"The assistant of {shard} gets {per_day} questions a day, all in {hours:.1f} hours, "
+                "and is then not tested. Raise `period` or `per_day` in [probes.reply]."
+            )
 
 
 def extra_line(plan: Plan) -> str:

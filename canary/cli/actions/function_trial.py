@@ -11,7 +11,7 @@ from canary.config import Config, Shard
 from canary.config.probes import function_of
 from canary.errors import UserError, innermost_errors
 from canary.events import Event, PeopleFound, Probed
-from canary.functions import LOGIN
+from canary.functions import FUNCTIONS, LOGIN, Trait
 from canary.judge.people import PEOPLE_REMEDY
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction, check_functions
@@ -24,6 +24,8 @@ def obstacle(config: Config, shard: Shard, name: str) -> str:
     support = shard.driver.functions.get(name)
     if support is None:
         return shard.driver.gap(name)
+    if Trait.COSTS_MONEY in FUNCTIONS[name].traits and all(one.name != name for one in shard.functions):
+        return "each question costs money, so it is probed only if `functions` lists it"
     missing = []
     key = support.needs_key
     if key and not (shard.options.get(key) or key in shard.secrets):

@@ -12,6 +12,8 @@
     history.py       lookups
     probes.py        the functions besides new messages
     login_probe.py   repeats the login, where that is harmless
+    assistant.py     asks the assistant, and removes the conversations
+    replies.py       reads its replies
     removal.py       deletes old heartbeats
     access.py        tries the rooms at the start
     room_ids.py      finds a room by its name

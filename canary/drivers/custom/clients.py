@@ -32,6 +32,7 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
+from canary.drivers.calls import call_limit_s
 from canary.drivers.codes import TIMEOUT
 from canary.drivers.custom.accounts import Accounts
 from canary.drivers.custom.attaching import Attacher, StepUnanswered
@@ -295,14 +296,13 @@ class Clients:
     async def send_text(self, canary: Canary, room: Room, text: str, echo: str) -> Result:
         """Run the steps of `send` once for a room, or for each person.
 
-        `echo` is as in `Submission`. Raises as `Driver.send`.
+        `echo` is as in `Submission`; without one, no echo is awaited. Raises as `Driver.send`.
         """
         description = self._description
         needs_sender = description.sends_frames or self.accounts.has_second_account
         async with self._sending() as on_refused, self._any_session(canary, room, needs_sender) as session:
-            last = Submission(
-                description.send, room, {"text": text}, description.ack, echo, on_refused=on_refused
-            )
+            ack = "" if description.ack == "echo" and not echo else description.ack
+            last = Submission(description.send, room, {"text": text}, ack, echo, on_refused=on_refused)
             others = [values for name, values in self._recipients.items() if name != canary.name]
             with trio.move_on_after(SEND_S):
                 return await self._sender.send_text(session, last, others)
@@ -314,7 +314,7 @@ class Clients:
         refused: list[RefusedFrame] = []
         with self.without_secrets():
             try:
-                with self.without_secrets(), sending():
+                with self.without_secrets(), sending(call_limit_s()):
                     yield refused.append
             except (SendRefused, SendUnanswered) as failure:
                 may_have_expired = refused and self.accounts.can_expire

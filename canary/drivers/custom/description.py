@@ -66,7 +66,7 @@ class DescribedStep:
 
         An error in place of its `expect` may follow the storing of a message.
         """
-        return not self.name.startswith(("send", "events."))
+        return not self.name.startswith(("send", "events.", "reply."))
 
     @property
     def event_ack(self) -> str:
@@ -189,6 +189,42 @@ class DescribedEvent:
 
 
 @dataclass(frozen=True, slots=True)
+class ReplyEvent:
+    """One type of event of an assistant's reply. The texts are dotted paths in it, and may be empty."""
+
+    match: Any
+    """Its pattern. None fits every event."""
+    text: str
+    number: str
+    """Of a chunk: its number. Of the end: how many chunks were sent."""
+
+
+@dataclass(frozen=True, slots=True)
+class DescribedReply:
+    """How a client asks the chat's assistant, and how the reply arrives."""
+
+    question: str
+    contains: str
+    ask: tuple[DescribedStep, ...]
+    """Empty: the steps of `send`."""
+    in_answer: bool
+    """Whether the events come in the answer to the last step of `ask`, and not on the session."""
+    chunk: ReplyEvent | None
+    grows: bool
+    """Whether each chunk has the whole text so far, as an edit does."""
+    end: ReplyEvent | None
+    """None: the end of the answer ends the reply."""
+    failed: Any
+    """The pattern of the event by which the chat reports that the reply has failed."""
+    remove: tuple[DescribedStep, ...]
+
+    @property
+    def patterns(self) -> list[Any]:
+        events = [event.match for event in (self.chunk, self.end) if event]
+        return events if self.failed is None else [*events, self.failed]
+
+
+@dataclass(frozen=True, slots=True)
 class Ping:
     """The application's own signs of life."""
 
@@ -283,6 +319,7 @@ class Description:
     room_list: RoomList | None = None
     members: Members | None = None
     logout: DescribedStep | None = None
+    reply: DescribedReply | None = None
 
     def is_delivery(self, event: Any) -> bool:
         """Return whether a heartbeat in this event counts as delivered."""

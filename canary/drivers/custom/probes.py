@@ -9,6 +9,7 @@ from collections import ChainMap
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from hashlib import blake2b
 from typing import Any
 
@@ -26,6 +27,7 @@ from canary.drivers import (
     SendRefused,
     SendUnanswered,
 )
+from canary.drivers.custom.assistant import Assistant, caveat_of
 from canary.drivers.custom.clients import Clients
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedStep, Description
@@ -41,9 +43,11 @@ from canary.drivers.network import through_first
 from canary.drivers.probes import (
     Action,
     Appear,
+    Ask,
     Delete,
     Disappear,
     Edit,
+    EndConversation,
     HookAnswer,
     HookRequest,
     LogIn,
@@ -78,10 +82,10 @@ CAUSES: Mapping[type[Action], tuple[str, Notice]] = {
 STOPS: Mapping[type[Action], str] = {StopTyping: "typing", Disappear: "presence"}
 """The table of `events` whose step `stop` describes each action."""
 
-ACTIONS = frozenset({Post, LogIn, ReadHistory, *CAUSES, *STOPS})
+ACTIONS = frozenset({Post, LogIn, ReadHistory, Ask, EndConversation, *CAUSES, *STOPS})
 NOTICES = frozenset({Notice.MESSAGE, *(notice for _, notice in CAUSES.values())})
 
-DESCRIBABLE = ("login", "connect", "history", "idle_session", *EVENTS)
+DESCRIBABLE = ("login", "connect", "history", "idle_session", "reply", *EVENTS)
 """The functions that the driver can probe, if the description has their steps."""
 
 QUIET_ADVICE = (
@@ -108,6 +112,7 @@ def functions_of(description: Description) -> dict[str, Support]:
     supports["login"] = Support(
         period_min_s=description.login_period_s, is_default=not login_gap(description)
     )
+    supports["reply"] = Support(caveat=caveat_of(description))
     quiet = description.connect.quiet
     supports["idle_session"] = Support(
         keeps_quiet=quiet is not False, quiet_advice="" if quiet else QUIET_ADVICE
@@ -130,6 +135,8 @@ def gaps_of(description: Description | None) -> dict[str, str]:
         gaps["login"] = "the description has no requests in `login`"
     if description.history is None:
         gaps["history"] = "the description has no table `history`"
+    if description.reply is None:
+        gaps["reply"] = "the description has no table `reply`"
     if description.rooms:
         gaps["idle_session"] = "no session is idle in the existing `rooms`, which carry the heartbeats"
     elif description.login_names_room:
@@ -158,6 +165,7 @@ class CustomProbes:
         self._description = description
         self._login_probe = LoginProbe(shard, description, clients)
         self._clients: Clients = clients
+        self._assistant = Assistant(description, clients)
         self._posts: dict[str, str] = {}
         """The id of each message by its mark, the oldest first."""
         self._posts_by_ref: dict[str, str] = {}
@@ -175,7 +183,7 @@ class CustomProbes:
     ) -> AsyncIterator["CustomProbeSession"]:
         rooms = list(dict.fromkeys(self._room_of(channel) for channel in channels))
         async with self._clients.attach(msgspec.structs.replace(user, sends=True), rooms) as session:
-            yield CustomProbeSession(session, lambda event, at: self._signals(rooms, event, at))
+            yield CustomProbeSession(session, partial(self._signals, user, rooms))
 
     async def perform(self, user: Canary, action: Action) -> Performed:
         match action:
@@ -185,6 +193,11 @@ class CustomProbes:
                 return posted
             case Edit() if action.target in self._posts_by_ref:
                 put_bounded(self._edited_posts, _mark(action), self._posts_by_ref[action.target], POSTS_MAX)
+            case Ask():
+                return await self._assistant.ask(user, self._room_of(action.channel), action.id)
+            case EndConversation():
+                await self._assistant.remove(action.question)
+                return _answered_now(user)
             case LogIn():
                 return await self._log_in(user)
             case ReadHistory():
@@ -198,7 +211,8 @@ class CustomProbes:
         return None
 
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
-        """Do nothing, because the mark of a probe does not show the age of its message."""
+        """Remove only conversations, because the mark of a probe does not show the age of its message."""
+        await self._assistant.remove_leftovers()
 
     def _room_of(self, channel: str) -> Room:
         return (
@@ -279,7 +293,8 @@ class CustomProbes:
             raise SendRefused(str(error)) from error
         return _answered_now(user, _posts_in(messages, ChainMap(self._posts, self._edited_posts)))
 
-    def _signals(self, rooms: Sequence[Room], event: Any, at: float) -> Iterator[Signal]:
+    def _signals(self, user: Canary, rooms: Sequence[Room], event: Any, at: float) -> Iterator[Signal]:
+        self._assistant.take_event(user, event, at)
         for room in rooms:
             for expected in self._expected.get(room, {}).values():
                 if matches(expected.pattern, event, expected.values):

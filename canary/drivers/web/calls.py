@@ -10,7 +10,7 @@ import trio
 from canary.bounded import put_bounded
 from canary.config import Shard
 from canary.drivers import SendRefused, SendUnanswered
-from canary.drivers.calls import RETURNS_REDIRECTS, Calls
+from canary.drivers.calls import RETURNS_REDIRECTS, STREAM_TO, Calls
 from canary.drivers.net.tls import warn_once
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import Network
@@ -55,7 +55,7 @@ class CorsCalls(Calls):
         key = canary.name, request.url, rules
         if rules.needs_preflight and trio.current_time() >= self._valid_until.get(key, -inf):
             preflight = rules.preflight_of(request)
-            preflight.extensions = {**request.extensions, RETURNS_REDIRECTS: True}
+            preflight.extensions = {**request.extensions, RETURNS_REDIRECTS: True, STREAM_TO: None}
             answer = await super()._exchange(canary, preflight)
             if is_unavailable(answer):
                 return answer

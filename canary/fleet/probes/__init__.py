@@ -24,6 +24,7 @@ Begin with `steps/`, which shows what a probe does, and then `runner.py`. The te
     step_report.py    makes and times one step of a probe, and reports it
     signal_wait.py    the wait of one receiver for its signal
     signal_source.py  whether the connection for a signal has worked all the time
+    questions.py      how many questions the assistant gets, and which of its replies are slow
     accounts.py       tests whether a user whose step has failed fails as an account
     chat.py           calls the driver, and decides which errors count against the chat
     users.py          the sessions of the users

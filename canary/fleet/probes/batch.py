@@ -21,6 +21,7 @@ from canary.drivers.probes import Action, Delete, DeleteFile, FunctionOff, Perfo
 from canary.events import UNKNOWN, HeartbeatId, trace_id
 from canary.fleet.probes.chat import NotJudged, ProbedChat
 from canary.fleet.probes.probe import Probe
+from canary.fleet.probes.questions import Questioning
 from canary.fleet.probes.signal_source import ListenerSource
 from canary.fleet.probes.step_report import perform
 from canary.fleet.probes.users import ProbeUser
@@ -61,6 +62,8 @@ class TeamEntry:
     """True in a spot check, which has no time for long waits."""
     calls_per_min: float
     """The chat's limit for one user and one type of call."""
+    questioning: Questioning
+    """The same for all entries of the shard."""
     round_numbers: Iterator[int] = field(default_factory=count)
     failures: Counter[str] = field(default_factory=Counter)
     """How many times in a row each shared step has failed."""
@@ -94,6 +97,8 @@ class ProbeBatch:
         self.began_at = trio.current_time()
         self.listener: ListenerSource | None = None
         """None unless the chat reports the result to the agent's listener."""
+        self.is_regular = True
+        """False in an extra round and in the opening round."""
         self.target_id = ""
         """The id of the `Post` of the target."""
         self.target = Performed(self.began_at, UNKNOWN)

@@ -49,6 +49,7 @@ class OpenBatches:
 
     def start(self, batch: ProbeBatch, nursery: trio.Nursery, is_regular: bool) -> None:
         function = batch.probes[0].function
+        batch.is_regular = is_regular
         if self._shard.driver.functions[function.name].needs_listener:
             if isinstance(self._listener, str):
                 give_up(batch.probes, self._listener)

@@ -50,7 +50,7 @@ class Probing:
         for shard in config.shards:
             groups = [group for group in plan.probes if group.shard == shard.name]
             if groups:
-                probed = ProbedShard(shard, groups, reporters[shard.name], run)
+                probed = ProbedShard(shard, groups, reporters[shard.name], run, config.probes.reply)
                 self._shards[shard.name] = ShardProbes(probed, self._listener)
 
     async def listen(self) -> None:

@@ -207,6 +207,8 @@ class ShardProbes:
         # An extra probe has no time for a long wait, and does not queue behind a batch that it must not
         # overlap.
         quick = [function for function in schedule.functions if not function.needs_long_wait]
+        if not self._shard.questioning.allows_extra():
+            quick = [function for function in quick if Trait.COSTS_MONEY not in function.traits]
         return [function for function in quick if not self._batches.is_locked(schedule.entry, function)]
 
     def _start_extra_round(

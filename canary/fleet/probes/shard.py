@@ -10,12 +10,15 @@ from functools import partial
 from random import Random
 
 from canary.config import Shard
+from canary.config.records import ReplyLimits
 from canary.events import Attached, Canary
+from canary.events.fleet_memory import AskedQuestions
 from canary.extra_budget import ExtraBudget
 from canary.fleet.probes.batch import TeamEntry
 from canary.fleet.probes.idle_timeout import IdleTimeout
 from canary.fleet.probes.inbox import Inbox
 from canary.fleet.probes.probe import Reporter
+from canary.fleet.probes.questions import Questioning
 from canary.fleet.probes.users import ProbeUser
 from canary.functions import Role
 from canary.probe_plan import ProbeGroup, Team, roles_of
@@ -43,6 +46,8 @@ class ProbeRun:
 
     A run normally probes each function at its start, in an *opening round*. A function whose period exceeds
     `gap_s` has none, because the runs would then probe it more often than configured."""
+    questions: dict[str, AskedQuestions] = field(default_factory=dict)
+    """`FleetMemory.questions`."""
 
     @property
     def is_brief(self) -> bool:
@@ -54,7 +59,12 @@ class ProbedShard:
     """The functions, teams and users of the probes of one shard."""
 
     def __init__(
-        self, config: Shard, groups: Sequence[ProbeGroup], reporter: Reporter, run: ProbeRun
+        self,
+        config: Shard,
+        groups: Sequence[ProbeGroup],
+        reporter: Reporter,
+        run: ProbeRun,
+        limits: ReplyLimits,
     ) -> None:
         self.config = config
         self.reporter = reporter
@@ -66,6 +76,9 @@ class ProbedShard:
         self.teams = groups[0].teams
         self.hooks = Inbox()
         """The push notifications and webhooks of all users."""
+        self.questioning = Questioning(
+            limits, run.questions, config.name, reporter.wall_offset_s, run.is_brief
+        )
         self._has_warned_of_timeout = False
         self.entries_by_team = [
             [self._entry(team, index) for index in range(team.size)] for team in self.teams
@@ -90,7 +103,14 @@ class ProbedShard:
         driver = self.config.driver
         calls_per_min = driver.limits.calls_per_user_per_min
         return TeamEntry(
-            team, users, self.chat, self.part, driver.deletes_probes, self.run.is_brief, calls_per_min
+            team,
+            users,
+            self.chat,
+            self.part,
+            driver.deletes_probes,
+            self.run.is_brief,
+            calls_per_min,
+            self.questioning,
         )
 
     def _add_idle_timeouts(self, users: Mapping[Role, ProbeUser]) -> None:

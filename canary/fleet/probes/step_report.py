@@ -18,6 +18,7 @@ from canary.drivers.codes import TIMEOUT, code_of
 from canary.drivers.net.tracing import Tracing
 from canary.drivers.probes import (
     Action,
+    Ask,
     Download,
     FunctionOff,
     ListChannels,
@@ -116,12 +117,10 @@ async def perform(
     name = " ".join(findall("[A-Z][^A-Z]*", type(action).__name__)).lower()  # MarkRead: "mark read"
     _, _, span_id, _ = action.traceparent.split("-")  # version, trace id, span id, flags
     limit_s = until - trio.current_time()
-    if isinstance(action, TIMED_ACTIONS):
-        slow_s = probes[0].slow_s
+    slow_s = probes[0].slow_s if isinstance(action, TIMED_ACTIONS) else inf
+    timeout_s = CALL_S
+    if isinstance(action, (*TIMED_ACTIONS, Ask)):  # the answer to a question may begin only with the reply
         timeout_s = limit_s + 1  # so that the probe's deadline ends the call, and not the driver's timeout
-    else:
-        slow_s = inf
-        timeout_s = CALL_S
     with step(name, user, probes, span_id, slow_s), probes[0].calling():
         with trio.move_on_at(until), waiting_up_to(timeout_s), Tracing(action.traceparent):
             return await chat.perform(user.canary, action)

@@ -11,6 +11,8 @@ from dataclasses import replace
 
 from canary.config import Detection
 from canary.events import Kind
+from canary.functions import Trait
+from canary.functions.table import EVERY_NODE_S
 from canary.judge.detector import SUSPECT_ENDS
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.detector.evidence import HEALTHY
@@ -51,6 +53,9 @@ def detection_of_function(configured: Detection, group: ProbeGroup, groups: int)
     function = group.function
     tolerated_loss = LOSS_SHARE * configured.tolerated_loss
     share = (1 - TEXT_SHARE) / groups
+    if Trait.COSTS_MONEY in function.traits:
+        # With its long period, two failures would page. A model has such hitches, and two show no node.
+        share /= max(function.period_s / EVERY_NODE_S, 1.0)
     hold_s = configured.resolve_hold_s
     if group.has_extra_probes:
         # A healthy shard has extra rounds too, after a tolerated loss or refusal. Each of them could raise a

@@ -10,7 +10,8 @@
 A *prober* is a user that makes probes. A failure counts as *located* after `LOCATE_S` in which no prober's
 result has changed. There are three exceptions to the table:
 
-* A function with a long period (`RARE_S`) keeps the steady pace, or its end would show minutes late.
+* A function with a long period (`RARE_S`) keeps the steady pace, or its end would show minutes late. One
+  that costs money does not.
 * A prober whose calls are refused makes only the probes that prove it, and those after a new build.
 * The extra probes of some functions have a *short form*, which leaves out a long wait. The failure may need
   that wait, so they count only once one of them has failed too. Until then, only the quick ones are made.
@@ -95,7 +96,7 @@ class Pace:
         self._is_failing = False
         self._quick_since = {"failure": -inf, "recovery": -inf}
         """When quick probes last began, by what they had to prove."""
-        self._is_rare = group.function.period_s > RARE_S
+        self._is_rare = group.function.period_s > RARE_S and Trait.COSTS_MONEY not in group.function.traits
         self._located_at = inf
         """The failure counts as located from this time on."""
 

@@ -28,13 +28,17 @@ class FailureTranslation:
         """Whether the last call that failed was refused by a rate limit."""
         self._error = carried[0].reason if carried else ""
         """The error of the last failed probe, such as that of a call that reads the result."""
+        self._wrong = next((failure.reason for failure in carried if failure.kind is Kind.CORRUPTED), "")
+        """What was wrong with the last wrong result, if a step states that."""
 
     def note_step(self, step: ProbeStep) -> None:
         if is_failed_call(step):
             self._is_rate_limited = step.is_rate_limited
 
     def note_result(self, result: Probed) -> None:
-        if result.has_failed:
+        if any(observation.failed is Kind.CORRUPTED for observation in result.observations):
+            self._wrong = _cause_of(result)
+        elif result.has_failed:
             self._error = _cause_of(result)
 
     def for_owner(self, failure: FailureRecord) -> FailureRecord:
@@ -44,13 +48,18 @@ class FailureTranslation:
             function=self._function.name,
             is_ticket=not self._function.pages,
             is_rate_limited=self._is_rate_limited and failure.kind is Kind.REJECTED,
-            reason=self._error if failure.kind is Kind.UNDELIVERED else failure.reason,
+            reason=self._error if failure.kind is Kind.UNDELIVERED else self._reason_of(failure),
         )
         if failure.kind in MISSED:
             # The meter sets `late_s` only if at least half of the missed results arrive after their deadline.
             kind = Kind.LATE if failure.late_s else Kind.UNDELIVERED
             failure = _missed_as(kind, failure)
         return failure
+
+    def _reason_of(self, failure: FailureRecord) -> str:
+        if failure.kind is Kind.CORRUPTED:
+            return self._wrong or failure.reason
+        return failure.reason
 
 
 def _open_failures(owner: Owner, group: ProbeGroup) -> list[FailureRecord]:
@@ -76,6 +85,6 @@ def _missed_as(kind: Kind, failure: FailureRecord) -> FailureRecord:
 def _cause_of(result: Probed) -> str:
     """Return the first error of a step that states more than that the result is missing, or an empty text."""
     for step in result.steps:
-        if is_failed_call(step) or step.code is not None:
+        if is_failed_call(step) or step.code is not None or (step.part and step.error):
             return step.error
     return ""

@@ -28,6 +28,7 @@ from canary.events import (
     Observation,
     Probed,
     Rate,
+    ReplyPart,
     Rule,
     Scope,
 )
@@ -67,6 +68,8 @@ class CheckedFunction(Struct, frozen=True):
     """What the operator must change, if the chat has answered that the function is switched off."""
     scope: Scope = Scope((), Rate(0, 0))
     """What the failures have in common. It has no rule if the chat does not name its nodes."""
+    reply_ms: dict[ReplyPart, float] = {}
+    """For an assistant: the median time of each part of its replies."""
 
 
 class _Result(NamedTuple):
@@ -130,6 +133,7 @@ def _check(group: ProbeGroup, probes: Sequence[Probed], user_nodes: Mapping[str,
         worked=len(worked),
         failed=len(failed),
         latency_ms=median_ms(result.observation.latency_s for result in worked),
+        reply_ms=_reply_ms(probes),
     )
     if failed:
         return _with_failure(checked, failed, worked)
@@ -152,6 +156,12 @@ def _check(group: ProbeGroup, probes: Sequence[Probed], user_nodes: Mapping[str,
         reason = reasons[0] if reasons else "not every probe has a result"
         return replace(checked, state=FunctionState.UNJUDGED, reason=reason)
     return replace(checked, reason=group.caveat)
+
+
+def _reply_ms(probes: Sequence[Probed]) -> dict[ReplyPart, float]:
+    times_s = [probed.reply_times_s for probed in probes]
+    medians_ms = {part: median_ms(times.get(part) for times in times_s) for part in ReplyPart}
+    return {part: ms for part, ms in medians_ms.items() if ms is not None}
 
 
 def _results(probes: Sequence[Probed], user_nodes: Mapping[str, str]) -> list[_Result]:

@@ -45,6 +45,11 @@ def _is_a_call(function: str) -> bool:
     return known is not None and (known.is_local or Trait.READS in known.traits)
 
 
+def names_slow_part(function: str) -> bool:
+    """Return True if the reason of a late result states which of its parts was slow."""
+    return function in FUNCTIONS and Trait.COSTS_MONEY in FUNCTIONS[function].traits
+
+
 def function_symptom(function: str, kind: Kind, is_over: bool = False) -> str:
     """Return what users suffer if a function fails in this way, such as `typing indicators do not arrive`."""
     noun, verb = _noun_and_verb(function, kind)

@@ -40,6 +40,7 @@ from canary.events import (
 from canary.judge.record.results.leading import leading_row
 from canary.judge.record.results.rows import ACTIVITIES
 from canary.outputs.briefing.figures import probe_rate, result_rows
+from canary.outputs.briefing.functions import names_slow_part
 from canary.outputs.briefing.wordings import WORDINGS, code_text, joined, latency_text
 from canary.outputs.text import one_line, quoted
 
@@ -249,6 +250,8 @@ def _function_row(part: FailureRecord, incident: Incident) -> BriefingRow:
         text = f"{count}late"
         if part.late_s:
             text += f": {latency_text(part.late_s)}"
+        if names_slow_part(part.function) and part.reason:
+            text = _with_error(f"{count}late", None, part.reason)
         return BriefingRow(name, RowState.FAILING, text, rate.total, rate.missed, latency_s=part.late_s)
     code = ErrorCode(ErrorClass.RATE_LIMIT, 429) if part.is_rate_limited else None
     text = _with_error(f"{count}failed" if count else "failing", code, part.reason)

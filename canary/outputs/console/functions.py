@@ -17,7 +17,7 @@ from canary.outputs.briefing.advice_words import advice_text
 from canary.outputs.briefing.next_step import advice_for
 from canary.outputs.briefing.place_words import paths_text, place_text
 from canary.outputs.briefing.rows import BriefingRow
-from canary.outputs.briefing.wordings import names_text
+from canary.outputs.briefing.wordings import latency_text, names_text
 from canary.outputs.console.terminal import WrappedText, aligned
 from canary.outputs.functions import CELL_WORDS, OK, PAGE, UNKNOWN_STATE, switched_off_text
 from canary.outputs.junit import Case, CaseOutcome
@@ -145,6 +145,13 @@ class CheckedFunctionTables:
             for state, words in ONLY_NAMED.items():
                 if named := having(of_shard, state):
                     yield WrappedText(f"{words} on {shard}: {function_names_text(named)}.")
+            for checked in of_shard:
+                if checked.reply_ms:
+                    yield WrappedText(f"Times of a reply on {shard}: {_reply_times_text(checked)}.")
+
+
+def _reply_times_text(checked: CheckedFunction) -> str:
+    return ", ".join(f"{part.value} {latency_text(ms / 1000)}" for part, ms in checked.reply_ms.items())
 
 
 def _table(shard: str, functions: Sequence[CheckedFunction], width: int) -> list[Text]:

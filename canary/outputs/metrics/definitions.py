@@ -299,6 +299,27 @@ PROBE_LATENCY = Instrument(
     ("shard", "function"),
     "Time until the result of a probe was seen, for those that worked.",
 )
+REPLY_FIRST_CHUNK = Instrument(
+    "gen_ai.client.operation.time_to_first_chunk",
+    MetricType.HISTOGRAM,
+    "s",
+    ("shard",),
+    "Time from a question of the function `reply` to the first text of its reply.",
+)
+REPLY_PAUSE = Instrument(
+    "canary.reply.longest_pause",
+    MetricType.HISTOGRAM,
+    "s",
+    ("shard",),
+    "The longest pause within each reply that has ended.",
+)
+REPLY_TOTAL = Instrument(
+    "gen_ai.client.operation.duration",
+    MetricType.HISTOGRAM,
+    "s",
+    ("shard",),
+    "Time from a question to the end of its reply, for those that were complete and right.",
+)
 FUNCTION_STATE = Instrument(
     "canary.function.state",
     MetricType.GAUGE,
@@ -431,5 +452,6 @@ STARTED = Instrument("process.start_time", MetricType.GAUGE, "s", (), "Unix time
 
 INSTRUMENTS = tuple(value for value in dict(globals()).values() if isinstance(value, Instrument))
 
-OF_FUNCTIONS = (PROBES, PROBE_LATENCY, FUNCTION_STATE, FUNCTION_INCIDENTS, FUNCTION_RECOVERING)
+OF_REPLIES = (REPLY_FIRST_CHUNK, REPLY_PAUSE, REPLY_TOTAL)
+OF_FUNCTIONS = (PROBES, PROBE_LATENCY, FUNCTION_STATE, FUNCTION_INCIDENTS, FUNCTION_RECOVERING, *OF_REPLIES)
 """The instruments that only an agent with probes has. `functions.py` counts them."""

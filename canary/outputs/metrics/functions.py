@@ -13,7 +13,9 @@ from canary.events import (
     Incident,
     Observation,
     Probed,
+    ReplyPart,
 )
+from canary.functions import Trait
 from canary.judge.incident.across_agents import all_recover
 from canary.outputs.functions import FUNCTION_STATES, PAGE, TICKET, LatestProbes, incident_state
 from canary.outputs.metrics.definitions import (
@@ -22,6 +24,9 @@ from canary.outputs.metrics.definitions import (
     FUNCTION_STATE,
     PROBE_LATENCY,
     PROBES,
+    REPLY_FIRST_CHUNK,
+    REPLY_PAUSE,
+    REPLY_TOTAL,
     Family,
     LabelValues,
 )
@@ -31,6 +36,12 @@ from canary.probe_plan import ProbeGroup
 WORKED, FAILED, UNJUDGED = "ok", "failed", "unjudged"
 RESULTS = (WORKED, FAILED, UNJUDGED)
 """The values of the label `result`."""
+
+REPLY_INSTRUMENTS = {
+    ReplyPart.FIRST_CHUNK: REPLY_FIRST_CHUNK,
+    ReplyPart.LONGEST_PAUSE: REPLY_PAUSE,
+    ReplyPart.TOTAL: REPLY_TOTAL,
+}
 
 
 class FunctionMetrics:
@@ -45,6 +56,7 @@ class FunctionMetrics:
         """Prober -> the label of its node."""
         self._latencies: dict[tuple[str, str], Histogram] = {}
         """By shard and function."""
+        self._replies: dict[ReplyPart, dict[LabelValues, Histogram]] = {part: {} for part in ReplyPart}
         self._results = Counter[LabelValues]()
         for group in groups:
             self._add_series(group)
@@ -56,6 +68,9 @@ class FunctionMetrics:
         for prober in group.canaries:
             self._nodes[prober.name] = prober.node or prober.name
         self._latencies[shard, function] = Histogram()
+        if Trait.COSTS_MONEY in group.function.traits:
+            for by_shard in self._replies.values():
+                by_shard[shard,] = Histogram()
         for route in group.routes:
             sender_node, receiver_node = self._nodes[route.sender], self._nodes[route.receiver]
             for result in RESULTS:
@@ -63,6 +78,8 @@ class FunctionMetrics:
 
     def _probed(self, probed: Probed) -> None:
         self._latest.observe(probed)
+        for part, took_s in probed.reply_times_s.items():
+            self._replies[part][probed.shard,].observe(took_s)
         sender_node = self._nodes.get(probed.sender.canary, UNKNOWN)
         for observation in probed.observations:
             receiver_node = self._nodes.get(observation.receiver.canary, UNKNOWN)
@@ -93,6 +110,7 @@ class FunctionMetrics:
             Family(FUNCTION_STATE, states),
             Family(FUNCTION_INCIDENTS, incidents),
             Family(FUNCTION_RECOVERING, recovering),
+            *(Family(REPLY_INSTRUMENTS[part], [*of.items()]) for part, of in self._replies.items() if of),
         ]
 
 

@@ -92,12 +92,19 @@ def probe_spans(
         _id(probed.id),
         _began_at(probed),
         _ended_at(probed),
-        _peer(probed.sender, probed, deploys),
+        _peer(probed.sender, probed, deploys) | _reply_attributes(probed),
         _error(probed),
         _kind(probed),
     )
     child_spans = [_readable(child, probe.span_id, probed, author) for child in children]
     return [_readable(probe, root_id or _root_id(probed), probed, author), *child_spans]
+
+
+def _reply_attributes(probed: Probed) -> Attributes:
+    if not any(step.part for step in probed.steps):
+        return {}
+    times = {spans.REPLY_TIMES[part]: round(took_s, 6) for part, took_s in probed.reply_times_s.items()}
+    return {spans.GEN_AI_OPERATION: "chat", **times}
 
 
 def _began_at(probed: Probed) -> float:

@@ -27,7 +27,7 @@ from typing import NamedTuple
 from opentelemetry.trace import SpanKind
 from opentelemetry.util.types import AttributeValue
 
-from canary.events import Verdict
+from canary.events import ReplyPart, Verdict
 
 # --- the spans ----------------------------------------------------------------------------------------------
 
@@ -420,6 +420,18 @@ FUNCTION = _attribute(
 USER = _attribute(
     "canary.user", "string", (*ROUND_SPANS, *ATTEMPT_SPANS), "The user that acted, or had to see the result."
 )
+GEN_AI_OPERATION = _attribute("gen_ai.operation.name", "string", [PROBE], "`chat`, for the function `reply`.")
+REPLY_TIMES = {
+    ReplyPart.FIRST_CHUNK: _attribute(
+        "gen_ai.response.time_to_first_chunk", "double", [PROBE], "Seconds from a question to the first text."
+    ),
+    ReplyPart.LONGEST_PAUSE: _attribute(
+        "canary.reply.longest_pause_s", "double", [PROBE], "Seconds of the longest pause in the reply."
+    ),
+    ReplyPart.TOTAL: _attribute(
+        "canary.reply.total_s", "double", [PROBE], "Seconds from a question to the end of its reply."
+    ),
+}
 
 ATTEMPT_ID = _attribute("canary.attempt", "string", ATTEMPT_SPANS, "The attempt's id, for `canary trace`.")
 SERVER_ADDRESS = _attribute(

@@ -3,10 +3,11 @@ time.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 from random import Random
 
 import trio
@@ -27,6 +28,7 @@ from canary.events import (
     ProbeFact,
     Visited,
 )
+from canary.events.fleet_memory import AskedQuestions
 from canary.fleet.bugs import BugReporter
 from canary.fleet.probes import Probing
 from canary.fleet.probes.chat import ProbedChat
@@ -68,6 +70,28 @@ class FakeSession:
         raise SessionEnded("the node restarts")
 
 
+Script = Sequence[tuple[float, do.Chunk | do.ReplyEnd]]
+"""The events of a reply, each after a pause. Their own times are ignored."""
+
+RIGHT_REPLY: Script = ((0.1, do.Chunk(0, "It is ")), (0.05, do.Chunk(0, "Paris")), (0.02, do.ReplyEnd(0)))
+
+
+class FakeReply:
+    expected = "paris"
+
+    def __init__(self, script: Script) -> None:
+        self.asked_at = trio.current_time()
+        self._script = iter(script)
+
+    async def receive(self) -> do.Chunk | do.ReplyEnd:
+        pause_s, event = next(self._script, (inf, do.ReplyEnd(0)))
+        await trio.sleep(pause_s)
+        return replace(event, at=trio.current_time())
+
+    async def aclose(self) -> None:
+        pass
+
+
 @dataclass
 class FakeChat:
     """`broken` has the functions that fail without an error: for all, or only for users of the node
@@ -78,6 +102,7 @@ class FakeChat:
     broken_at: str = ""
     errors: Callable[[Canary, do.Action], Exception | None] = lambda user, action: None
     """Returns the exception with which a call fails."""
+    reply: Callable[[Canary], Script] = lambda user: RIGHT_REPLY
     session_class: type[FakeSession] = FakeSession
     prepare_error: DriverError | None = None
     members: dict[str, set[str]] = field(default_factory=dict)
@@ -85,7 +110,7 @@ class FakeChat:
     """Id -> channel and text."""
     files: dict[str, bytes] = field(default_factory=dict)
     states: set[tuple[str, str]] = field(default_factory=set)
-    """Who types, is present, or has enabled push."""
+    """Who types, is present, has enabled push, or has a conversation."""
     sessions: list[FakeSession] = field(default_factory=list)
     calls: list[tuple[float, str, do.Action | None]] = field(default_factory=list)
     """Time, user and action. None stands for a new session."""
@@ -207,6 +232,7 @@ class FakeChat:
             ("typing", do.StartTyping, do.StopTyping, Notice.TYPING),
             ("presence", do.Appear, do.Disappear, Notice.PRESENT),
             ("push", do.EnablePush, do.DisablePush, None),
+            ("conversation", do.Ask, do.EndConversation, None),
         ):
             if isinstance(action, end):
                 self.states.discard((state, user.name))
@@ -245,6 +271,8 @@ class FakeChat:
             case do.Search() if not self._fails("search", user):
                 is_ignored = "search_filter" in self.broken
                 return {"found": frozenset(key for key in here if is_ignored or action.word in here[key])}
+            case do.Ask():
+                return {"reply": FakeReply(() if self._fails("reply", user) else self.reply(user))}
             case do.Download():
                 return {"data": self.files[action.file][: -1 if self._fails("attachment", user) else None]}
         return {}
@@ -340,6 +368,7 @@ def run(
     is_up: Callable[[str], bool] = lambda shard: True,
     expects_bugs: bool = False,
     gap_s: float = 0.0,
+    questions: dict[str, AskedQuestions] | None = None,
 ) -> Run:
     """Run the probes until `timeline` returns, or for so many seconds; with `probe_rounds` until these are
     done.
@@ -356,6 +385,8 @@ def run(
         bugs = BugReporter(result.said.append)
         reporter = Reporter(ProbedChat(chat, admit, bugs), judge.tell, 0.0)
         probes = ProbeRun("e1", of.probe_rounds, Random(1), result.said.append, is_up, gap_s=gap_s)
+        if questions is not None:
+            probes = replace(probes, questions=questions)
         async with trio.open_nursery() as nursery:
             probing = Probing(of, {"east": reporter}, probes, None, bugs)
             judge.on_finding = probing.handlers

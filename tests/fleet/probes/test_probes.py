@@ -20,7 +20,7 @@ from tests.fleet.probes.fake_chat import BUILD, FakeChat, plan_of, run
 
 ON_TARGET = {name for name, function in FUNCTIONS.items() if function.shared_step is SharedStep.TARGET}
 PERIOD_S = FUNCTIONS["edit"].period_s
-SENDS = (do.Post, do.PostDirect, do.Reply)
+SENDS = (do.Post, do.PostDirect, do.Reply, do.Ask)
 
 
 def failing(kind: type[do.Action], error: Exception) -> FakeChat:

@@ -3,6 +3,7 @@
 from collections import defaultdict
 
 import pytest
+from msgspec.structs import replace
 from opentelemetry.semconv._incubating.attributes import (
     host_attributes,
     messaging_attributes,
@@ -11,7 +12,7 @@ from opentelemetry.semconv._incubating.attributes import (
 )
 from opentelemetry.trace import StatusCode
 
-from canary.events import Deploy
+from canary.events import Deploy, ProbeStep, ReplyPart
 from canary.outputs.traces import spans
 from canary.outputs.traces.attempts import attempt_spans
 from canary.outputs.traces.builder import spans_of
@@ -28,6 +29,8 @@ TYPES = {"string": str, "int": int, "double": float, "boolean": bool, "string[]"
 @pytest.fixture(scope="module")
 def real():
     probes = [probed(broken=NODES[1:2]), refused(probed("search"))]
+    parts = [ProbeStep(part.value, "asker", 1.0, 2.0, part=part) for part in ReplyPart]
+    probes.append(replace(probed("reply"), steps=tuple(parts)))
     deploys = Deploys()
     for end in (
         labels("us-east-1").sender,

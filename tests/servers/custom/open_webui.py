@@ -1,12 +1,14 @@
 """Three real replicas of Open WebUI with Redis and one SQLite file, and a channel with its accounts."""
 
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Self
 
 import httpx
 
 from tests.servers.custom.stacks import Stack, installed
 from tests.servers.on_redis import HTTP_PORT
+from tests.support.model import MODEL
 
 PERSON, ACCOUNT = "ada@chat.example", "canary@chat.example"
 
@@ -60,3 +62,26 @@ class OpenWebUi(Stack):
             f'[shards.chat]\ndriver = "open-webui"\nnodes = {{ {nodes} }}\n'
             f'user = "{ACCOUNT}"\nsecret_env = "CHAT_SECRET"\nroom = "{self.room}"\nallow_people = true\n'
         )
+
+
+class OpenWebUiWithModel(OpenWebUi):
+    """Two replicas, whose model is at `model_url`."""
+
+    network = "127.0.119"
+    names = ("n1", "n2")
+
+    def __init__(self, place: Path, model_url: str) -> None:
+        super().__init__(place)
+        self._model_url = model_url
+
+    def environ(self, name: str) -> Mapping[str, str]:
+        return {
+            **super().environ(name),
+            "ENABLE_OPENAI_API": "true",
+            "OPENAI_API_BASE_URL": self._model_url,
+            "BYPASS_MODEL_ACCESS_CONTROL": "true",
+            "REDIS_URL": self.redis_url(name),
+        }
+
+    def config(self) -> str:
+        return f'{super().config()}functions = ["reply"]\nvalues.model = "{MODEL}"\n'

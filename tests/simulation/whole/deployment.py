@@ -10,7 +10,7 @@ from typing import Literal
 from canary.capabilities import Support
 from canary.config import Config, parse
 from canary.drivers.stream import CAPABILITIES
-from canary.functions import FUNCTIONS
+from canary.functions import FUNCTIONS, Trait
 from canary.outputs.alerts.receivers.pagerduty import ALERTS_PATH
 
 SHARDS, NODES = ("s0", "s1"), 4
@@ -197,7 +197,9 @@ def whole_chat(period_s: float, nodes: int) -> Config:
 
 
 def some_functions(random: Random) -> set[str]:
-    return set(random.sample(sorted(FUNCTIONS), random.choice([1, 2, 3, 3, 6])))
+    # The disruptions expect that a function is probed without a limit on the number.
+    free = [name for name, function in FUNCTIONS.items() if Trait.COSTS_MONEY not in function.traits]
+    return set(random.sample(sorted(free), random.choice([1, 2, 3, 3, 6])))
 
 
 # --- changes ------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from canary.drivers.custom.reading.events import read_events
 from canary.drivers.custom.reading.heartbeats import read_send, with_receive
 from canary.drivers.custom.reading.lists import read_history, read_members, read_old_messages, read_room_list
 from canary.drivers.custom.reading.login import read_accounts, read_login, read_logout, read_register
+from canary.drivers.custom.reading.reply import read_reply
 from canary.drivers.custom.reading.step import OF_RECIPIENT, StepReader, check_new_placeholder, tables_at
 from canary.drivers.tags import TEXT_MAX_MIN
 
@@ -65,6 +66,7 @@ def _description(reader: StepReader) -> Description:
     old_messages = read_old_messages(reader, of_user - {*values}) if shard.has("old_messages") else None
     members = read_members(reader) if shard.has("members") else None
     ping, events = read_ping(reader), read_events(reader, send_steps)
+    reply = read_reply(reader, send_steps) if shard.has("reply") else None
     of_recipient = {name.removeprefix(OF_RECIPIENT) for name in reader.used & reader.of_recipient}
     if of_recipient:
         of_recipient.add("user")
@@ -101,6 +103,7 @@ def _description(reader: StepReader) -> Description:
         room_list=room_list,
         members=members,
         logout=logout,
+        reply=reply,
     )
     description = with_receive(reader, description)
     if description.deletes_by_id:

@@ -19,7 +19,7 @@ from canary.drivers import (
     SendRefused,
     SendUnanswered,
 )
-from canary.drivers.calls import CALL_S, Redirected
+from canary.drivers.calls import CALL_S, STREAM_TO, Redirected
 from canary.drivers.codes import REFUSED_BY_CHAT, TIMEOUT, CodedError, http_code
 from canary.drivers.custom.accounts import Accounts, meaning_of_http, with_uuid
 from canary.drivers.custom.awaited import Awaited
@@ -77,6 +77,8 @@ class Submission:
     announce: Callable[[Values], None] | None = None
     """Called with all placeholders, just before the step runs."""
     on_refused: Callable[[RefusedFrame], None] = lambda _: None
+    stream_to: Callable[[httpx.Response], None] | None = None
+    """For a request: as `STREAM_TO`."""
 
 
 class _RefusedAndRenewed(SenderRefused):
@@ -247,7 +249,7 @@ class StepSender:
                         recipient, {name: known[name] for name in known.keys() - {"uuid"}}
                     )
                 if not is_last:
-                    _require_taken(step, values)
+                    require_taken(step, values)
         except SendRefused as error:
             if key in self._conversations:
                 self._conversations[key].is_doubtful = True
@@ -275,7 +277,7 @@ class StepSender:
         awaited.is_delivered = lambda: submission.echo in self._deliveries.forms
         with session.awaiting(awaited):
             if step.method:
-                result = await self._post(session, step, values)
+                result = await self._post(session, submission, values)
                 if not awaited.echo:
                     return result
                 values |= result[1]
@@ -313,14 +315,17 @@ class StepSender:
             return excused_by_expiry(failure)
         return failure
 
-    async def _post(self, session: CustomSession, step: DescribedStep, of_message: Values) -> Result:
+    async def _post(self, session: CustomSession, submission: Submission, of_message: Values) -> Result:
         """Run a step that is an HTTP request, once. Raises _Suspicious, and as `Driver.send`."""
+        step = submission.step
         accounts, canary = self._accounts, self._accounts.sender(session.canary)
         accounts.before(canary, step.name)
         login = await accounts.values(canary)
         values = {**of_message, **login}
+        client, request = accounts.request(canary, step, values)
+        request.extensions[STREAM_TO] = submission.stream_to
         try:
-            response, at = await accounts.calls.send(*accounts.request(canary, step, values))
+            response, at = await accounts.calls.send(client, request)
         except Redirected as redirect:  # it may lead to the login page
             raise _Suspicious(redirect, login) from None
         document = accounts.read(canary, response, values)
@@ -439,7 +444,7 @@ def _with_taken(step: DescribedStep, values: Values, answer: Any, headers: httpx
     return known
 
 
-def _require_taken(step: DescribedStep, values: Values) -> None:
+def require_taken(step: DescribedStep, values: Values) -> None:
     for name in step.take.keys() - values.keys() - {"node", "build"}:
         raise SendUnanswered(
             f"step `{step.name}` got an answer without `{step.take[name]}`, which `take.{name}` needs"

@@ -6,6 +6,7 @@ call (`probe.send`), and each receiver waits for its result (`probe.observe`, wi
     target.py       the functions that refer to an earlier message, such as editing and searching
     membership.py   those that add a user to a channel, or remove it
     away.py         those whose receiver is offline or idle for a long time
+    reply.py        the question to an assistant
     single.py       all others
     parts.py        test messages, waits and sessions, which several of them use
     table.py        `steps_of`, which registers the steps with their actions and notices
@@ -18,7 +19,7 @@ context. The chat's answer to an action has a `key`, by which a receiver recogni
 by which a later action refers to the message.
 """
 
-from canary.fleet.probes.steps import away, membership, single, target  # noqa: F401 - they fill the table
+from canary.fleet.probes.steps import away, membership, reply, single, target  # noqa: F401 - fill the table
 from canary.fleet.probes.steps.table import SHARED_STEPS, STEPS, DriverNeeds, needs_of
 
 __all__ = ["SHARED_STEPS", "STEPS", "DriverNeeds", "needs_of"]
