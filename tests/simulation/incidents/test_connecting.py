@@ -63,7 +63,7 @@ def test_the_key_sets_the_pace(keys, every_s):
             trial.chat.connected_at.clear()
             await trio.sleep(160)
 
-    attempts = len(run(script, seed=1).chat.connected_at)
+    attempts = median(len(run(script, seed).chat.connected_at) for seed in (1, 2, 3))
     assert 160 / (every_s + 2) <= attempts <= 160 / every_s + 20  # renewals and the test for drains add some
 
 
