@@ -83,7 +83,7 @@ async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock
         chat.is_broken = True
         await trio.sleep(8)
 
-    assert pages(await watch(odd, chat, LOGIN + SESSION + send, timeline))
+    assert pages(await watch(odd, chat, "test_login = false\n" + LOGIN + SESSION + send, timeline))
     assert len(chat.login_times) <= 4 + 2 * 2
 
 
