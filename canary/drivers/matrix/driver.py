@@ -113,6 +113,11 @@ class MatrixDriver(MatrixProbes):
         self._accepted: dict[tuple[HeartbeatId, str], str] = {}
         """Heartbeat and room -> the event id that the homeserver gave it."""
 
+    @property
+    def starts_slowly(self) -> bool:
+        """True once a login has worked. A small homeserver needs seconds for each invitation and join."""
+        return any(account.token for account in self._accounts.values())
+
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         """Create the users and rooms.
 

@@ -67,6 +67,8 @@ Synapse repeats its answer to an identical request for two minutes.
 """
 NO_ROOMS = '{"room":{"rooms":[]},"presence":{"types":[]},"account_data":{"types":[]}}'
 """The filter with which Synapse answers `/sync` without reading any room."""
+CREATE_S = 15.0
+"""The timeout for creating a room. The server stores each invitation before it answers."""
 JOIN_S = 15.0
 """How long to wait for a room that others are joining: Synapse lets ten users join at once, then one a
 second.
@@ -192,7 +194,8 @@ class Account(MatrixLogin):
         response, is_created = await self._change("POST", alias, {}), False
         if new_room and self.server == home and await self._is_unknown_room(response, channel):
             room = {"room_alias_name": _alias_name(channel), "visibility": "private", **await new_room()}
-            response = await self._attach("POST", "/createRoom", body=room)
+            with waiting_up_to(CREATE_S):
+                response = await self._attach("POST", "/createRoom", body=room)
             is_created = problem_of(response).code != "M_ROOM_IN_USE"
             if not is_created:  # another agent has created it meanwhile
                 response = await self._change("POST", alias, {})

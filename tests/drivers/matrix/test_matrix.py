@@ -562,6 +562,15 @@ async def test_concurrent_calls_with_a_rejected_token_need_one_login(
 # --- rooms, and the names of nodes --------------------------------------------------------------------------
 
 
+async def test_the_first_heartbeats_wait_for_the_rooms_only_once_a_login_has_worked(
+    opened, canaries, autojump_clock
+):
+    async with opened() as driver:
+        assert not driver.starts_slowly
+        await driver.prepare(canaries)
+        assert driver.starts_slowly
+
+
 async def test_rooms_are_private_and_outsiders_do_not_join_them(
     opened, homeserver, canaries, beat, autojump_clock
 ):
