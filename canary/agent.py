@@ -281,7 +281,7 @@ def origin(plan: Plan, listen: str | None = None, journal: Path | None = None) -
     page = "" if listen == "" else page_url(plan.config.metrics, listen or plan.config.metrics.listen)
     runbook, path = plan.config.alerts.runbook, str(journal.absolute()) if journal else ""
     is_alone = _is_alone(plan) and not plan.config.agent.peers
-    chats = chat_digests(plan.config.shard(load.shard) for load in plan.loads)
+    chats = chat_digests(plan.config.shards)
     return NotificationOrigin(
         plan.config.fleet, agent, view, runbook, is_alone, page, regions=regions, journal=path, chats=chats
     )

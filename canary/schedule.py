@@ -54,7 +54,7 @@ class ScheduledRun:
         """Return the settings with a default of `expires` that outlasts the pause after this run."""
         gap_s = min((1 + MISSED_RUNS_MAX) * max(self.gap_s or 0.0, USUAL_GAP_S), GAP_MAX_S)
         destinations = tuple(
-            replace(one, expires_s=gap_s + ALERT_EXPIRES_S) if one.expires_s == ALERT_EXPIRES_S else one
+            replace(one, expires_s=gap_s + ALERT_EXPIRES_S) if one.expires_s is None else one
             for one in alerts.destinations
         )
         return replace(alerts, destinations=destinations)

@@ -5,29 +5,30 @@ route:
   receiver: oncall
   group_by: [alertname, fleet]
   routes:
-    # A function with `pages = false`, such as typing indicators, wakes no one. Nor does a slowdown with `slow_pages = false`.
-    - matchers: ['alertname =~ "CanaryIncident|CanaryFunction.*|CanarySlow"', 'severity = "ticket"']
+    # Tickets wake no one. The rules for the Prometheus operator call them `warning`.
+    - matchers: ['alertname =~ "Canary.*"', 'severity =~ "ticket|warning"']
       receiver: tickets
-      group_by: [alertname, fleet, function]
+      group_by: [alertname, fleet, function, occurrence]
       repeat_interval: 24h
 
     # The agents post this alert within a second of PAGE. Its labels are the same in every region, so that agents which detect the same
     # fault produce one notification. One notification contains all affected shards; each kind and function gets its own,
-    # and so does an incident that pages again.
+    # and so does an incident that pages again. `occurrence` keeps an earlier incident from holding back the next one.
     - matchers: ['alertname = "CanaryIncident"']
-      group_by: [alertname, fleet, kind, function, page_number]
+      group_by: [alertname, fleet, kind, function, occurrence, page_number]
       group_wait: 5s        # time for the agents of other regions; the incident is already proved when it is posted
       group_interval: 2m    # one notification for shards that fail or recover some seconds apart
-      repeat_interval: 4h
+      repeat_interval: 5d   # an alert without proof of a repair stays open for four days, and must not wake anyone again
 
-    # A blind agent cannot judge the shards, and one with a wrong clock cannot compare times, so these alerts are about the agent only.
-    - matchers: ['alertname =~ "CanaryBlind|CanaryClock"']
-      group_by: [alertname, fleet, agent]
+    # These alerts are about one agent only.
+    - matchers: ['alertname =~ "CanaryBlind|CanaryAgentDown"']
+      group_by: [alertname, fleet, agent, occurrence]
       group_wait: 30s
-      repeat_interval: 12h
+      repeat_interval: 5d
 
     # The alert of `canary alerts --test`. It goes to the same receiver as a page.
     - matchers: ['alertname = "CanaryTest"']
+      group_by: [alertname, fleet, occurrence]
       group_wait: 0s
 
 receivers:

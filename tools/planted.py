@@ -209,7 +209,7 @@ BUGS = (
     ),
     Bug(
         "a resolved alert stays open until a clock that was set back catches up",
-        "outputs/alerts/receivers/alertmanager",
+        "outputs/alerts/receivers/alertmanager_alerts",
         "else min(notice.resolved_wall, now_wall)",
         "else notice.resolved_wall",
     ),

@@ -547,8 +547,8 @@ class OwnHealth:
 
 
 ALERT_EXPIRES_S = 240.0
-"""When Alertmanager resolves an alert that is not repeated: after three failed posts in a row, as with
-Prometheus.
+"""The shortest time after which Alertmanager resolves an alert that is not repeated: after three failed posts
+in a row, as with Prometheus.
 """
 
 
@@ -588,11 +588,8 @@ class Destination:
     """What is added to the path of a heartbeat's URL to report that the agent is blind. healthchecks.io
     documents `/fail`. Without it, nothing is requested while the agent is blind.
     """
-    expires_s: float = ALERT_EXPIRES_S
-    """When Alertmanager resolves an alert that is not repeated.
-
-    Scheduled runs need more than the time between two of them.
-    """
+    expires_s: float | None = None
+    """When Alertmanager resolves an alert that is not repeated. None: it depends on who else posts it."""
     repeat_s: float = float("inf")
     """After how long without a message people are reminded of an open incident."""
     headers: Mapping[str, Secret] = field(default_factory=dict)

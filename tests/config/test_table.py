@@ -704,7 +704,7 @@ expires = "1d"
 
 def test_an_alert_expires_after_four_minutes_or_more():
     text = '[alerts.x]\nkind = "alertmanager"\nurl = "http://a"\n'
-    for line, expires_s in (("", 240.0), ('expires = "4m"\n', 240.0), ('expires = "5m"\n', 300.0)):
+    for line, expires_s in (("", None), ('expires = "4m"\n', 240.0), ('expires = "5m"\n', 300.0)):
         (destination,) = told(text + line).destinations
         assert destination.expires_s == expires_s
 

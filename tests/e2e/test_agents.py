@@ -112,8 +112,9 @@ def test_the_other_region_pages_within_ten_seconds_while_the_home_agent_is_dead(
         stack.callback(cluster.order, "rollback", "--pause", "0s")
         cluster.order("deploy", "--build", "local-fanout", "--region", "us-east", "--pause", "0s")
         incident = other.wait_event("incident")["incident"]
-        pager.wait(lambda one: one.requests)
-    took_s = pager.requests[0].wall - min(read_truth(cluster.log, 5.0).withheld_walls(["us-east"]))
+        pager.wait(lambda one: any(request.method == "POST" for request in one.requests))
+    paged_wall = next(request.wall for request in pager.requests if request.method == "POST")
+    took_s = paged_wall - min(read_truth(cluster.log, 5.0).withheld_walls(["us-east"]))
     print(f"paged {took_s:.1f} s after the first withheld delivery")
     assert (incident["kind"], incident["shards"]) == ("undelivered", ["us-east"])
     assert 0 < took_s < 10

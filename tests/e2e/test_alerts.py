@@ -25,7 +25,7 @@ from canary.events import Change, IncidentChanged, IncidentId
 from canary.journal import follow, open_journal
 from canary.outputs.alerts.notifications import NotificationOrigin, iso_time, notification_of
 from canary.outputs.alerts.notifier import alert_notifier
-from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of
 from tests.e2e import quick_alerts
 from tests.outputs.alerts.alertmanager_model import AlertmanagerModel
 from tests.outputs.receiver import Receiver
@@ -213,7 +213,17 @@ async def test_a_fault_that_several_agents_report_is_one_notification_and_one_re
         firing, ended = receiver.requests
         assert firing.wall - began > GROUP_WAIT_S  # the notification waited for the other agent
         groups = [(group["labels"], len(group["alerts"])) for group in answer.json()]
-        assert groups == [({"alertname": "CanaryIncident", "fleet": "demo", "kind": "undelivered"}, 2)]
+        assert groups == [
+            (
+                {
+                    "alertname": "CanaryIncident",
+                    "fleet": "demo",
+                    "kind": "undelivered",
+                    "occurrence": "chat-1",
+                },
+                2,
+            )
+        ]
         assert {alert["labels"]["shard"] for alert in firing.json["alerts"]} == {"us-east", "singapore"}
         assert "build local-fanout" in firing.json["commonAnnotations"]["description"]
         last_s = max(sighting.ended_s for sighting in sightings)
@@ -279,9 +289,7 @@ def post(
     seen = replace(incident(), shards=("us-east",), onset_wall=incident_wall, opened_wall=incident_wall)
     event = IncidentChanged(replace(seen, resolved_wall=resolved_wall), Change.OPENED, "page", incident_wall)
     notice = notification_of(event, NotificationOrigin("demo", agent))
-    body = alertmanager_body(notice, None, time.time(), holds_s)
-    headers = {"Content-Type": "application/json"}
-    httpx.post(f"{url}/api/v2/alerts", content=body, headers=headers).raise_for_status()
+    httpx.post(f"{url}/api/v2/alerts", json=alerts_of(notice, None, time.time(), holds_s)).raise_for_status()
     return open_alerts(url)
 
 

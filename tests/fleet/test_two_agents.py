@@ -2,7 +2,6 @@
 region.
 """
 
-import json
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -12,7 +11,7 @@ import trio
 from canary.events import Alarm, Change, Incident, Kind, SearchDue, SentElsewhere, Verdict
 from canary.judge.incident.across_agents import AgentIncident, merge_incidents
 from canary.outputs.alerts.notifications import NotificationOrigin, notification_of
-from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of
 from canary.testing.memory import LOCAL_FANOUT, Build
 from tests.fleet.agents import Agents, simulate_agents
 from tests.support.simulated import Simulation, Timeline, demo_config, with_period
@@ -104,7 +103,7 @@ def labels_of(agent: Simulation) -> Iterator[dict[str, str]]:
     """Yield the labels of all alerts that Alertmanager gets from an agent."""
     for change in agent.incidents():
         notice = notification_of(change, NotificationOrigin("demo", str(agent.plan.instance)))
-        for alert in json.loads(alertmanager_body(notice, None, 0.0, 240.0)):
+        for alert in alerts_of(notice, None, 0.0, 240.0):
             yield alert["labels"]
 
 

@@ -12,7 +12,7 @@ from canary.judge.probes.function import PROBE_WEIGHTS
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.notifications import Notification, headline_of, notification_of
 from canary.outputs.alerts.peers import first_keys
-from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of
 from canary.outputs.alerts.receivers.mail import mail_of
 from canary.outputs.alerts.receivers.pagerduty import pagerduty_event
 from canary.outputs.alerts.receivers.webhook import webhook_body
@@ -54,7 +54,7 @@ def test_no_text_about_a_function_speaks_of_heartbeats_or_lookups(change):
 def test_each_receiver_shows_the_function_and_whether_it_is_a_ticket(function, is_ticket):
     sent = notice(function)
     assert sent.runbook == "https://wiki.example.com/canary/functions"
-    (alert,) = json.loads(alertmanager_body(sent, None, AT, 240.0, {"function": "of the operator"}))
+    (alert,) = alerts_of(sent, None, AT, 240.0, {"function": "of the operator"})
     assert (alert["labels"]["function"], alert["labels"]["severity"]) == (
         function,
         "ticket" if is_ticket else "page",

@@ -7,7 +7,7 @@ from canary.agent import origin
 from canary.cli.configuration import load_plan
 from canary.cli.console import exit_with, print_json, run_main
 from canary.config import Alerts
-from canary.outputs.alerts.notifier import send_tests
+from canary.outputs.alerts.notifier import routes_of_tests, send_tests
 
 
 def alerts(test: bool, config_path: str, as_json: bool) -> None:
@@ -20,13 +20,18 @@ def alerts(test: bool, config_path: str, as_json: bool) -> None:
         _list(configured, as_json)
         return
     refusals = run_main(partial(send_tests, configured, origin(plan)))
+    routes = run_main(partial(routes_of_tests, configured, origin(plan)))
+    results = [(name, why, "" if why else routes[name]) for name, why in sorted(refusals.items())]
     if as_json:
         print_json(
-            [{"name": name, "accepted": not why, "why": why} for name, why in sorted(refusals.items())]
+            [
+                {"name": name, "accepted": not why, "why": why} | ({"route": route} if route else {})
+                for name, why, route in results
+            ]
         )
     else:
-        for name, why in sorted(refusals.items()):
-            print(f"{name}: {f'not accepted: {why}' if why else 'accepted'}")
+        for name, why, route in results:
+            print(f"{name}: {f'not accepted: {why}' if why else 'accepted'}{route and f', {route}'}")
     sys.exit(1 if any(refusals.values()) else 0)
 
 

@@ -11,6 +11,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, NotifiedPart
+from canary.outputs.alerts.occurrences import Occurrence
 from canary.outputs.alerts.routing.unsent import Unsent
 from canary.outputs.status.coordination import LastMessage, PeerStatus
 
@@ -47,6 +48,8 @@ class RememberedSubject(LastPage, kw_only=True):
     installation: str = ""
     limited: dict[str, LastPage] = {}
     """By the name of each destination with `shards`."""
+    occurrences: dict[str, Occurrence] = {}
+    """By a digest of each address of an Alertmanager."""
 
 
 class Absence(Struct, frozen=True):

@@ -20,7 +20,7 @@ Messages never contain URLs or keys.
 """
 
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from dataclasses import dataclass, replace
@@ -166,11 +166,27 @@ async def send_tests(alerts: Alerts, origin: NotificationOrigin) -> dict[str, st
     async def test(name: str, receiver: Receiver, address: Secret) -> None:
         results[name] = (await receiver.send(address, due)).why
 
+    await _for_each_address(alerts, test)
+    return results
+
+
+async def routes_of_tests(alerts: Alerts, origin: NotificationOrigin) -> dict[str, str]:
+    """Return `Receiver.route_of_test` under the names of `send_tests`. Call that first."""
+    routes: dict[str, str] = {}
+    notice = notification_of_a_test(origin, time.time())
+
+    async def ask(name: str, receiver: Receiver, address: Secret) -> None:
+        routes[name] = await receiver.route_of_test(address, notice)
+
+    await _for_each_address(alerts, ask)
+    return routes
+
+
+async def _for_each_address(alerts: Alerts, call: Callable[[str, Receiver, Secret], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
         for receiver in _receivers(alerts, Surroundings(HttpSender(), Random(), print)):
             for number, address in enumerate(receiver.addresses().values(), 1):
-                nursery.start_soon(test, numbered(receiver.destination.name, number), receiver, address)
-    return results
+                nursery.start_soon(call, numbered(receiver.destination.name, number), receiver, address)
 
 
 def _receivers(alerts: Alerts, around: Surroundings) -> list[Receiver]:
@@ -215,7 +231,7 @@ class _Notifier:
             cursors = await self._blocking(stored.start_cursors, destination, list(addresses))
             for index, address in enumerate(addresses.values()):
                 cursor, position = cursors[index]
-                events = await self._blocking(stored.last_events, position, receiver.refresh().resolved_for_s)
+                events = await self._blocking(stored.last_events, position, receiver.refresh())
                 # The memory lacks a subject only if an earlier version has sent it, whose keys have no
                 # installation.
                 earlier = replace(self._origin, installation="")

@@ -57,6 +57,8 @@ class Refresh:
     every_s: float = math.inf
     resolved_for_s: float = 0.0
     """How long the end is repeated too."""
+    closed_for_s: float = 0.0
+    """The same for an end without proof."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +98,7 @@ class NotificationQueue:
         read: the position in the journal up to which the destination has accepted everything.
         open_notices: the notifications that were not resolved at that position.
         refresh_s: the destination gets unresolved notifications again after this time, and resolved ones too
-            for `resolved_for_s`.
+            for `resolved_for_s`, or without proof for `closed_for_s`.
         update_s: the shortest time between two updates about one subject.
     """
 
@@ -107,10 +109,11 @@ class NotificationQueue:
         refresh_s: float = math.inf,
         resolved_for_s: float = 0.0,
         update_s: float = UPDATE_EVERY_S,
+        closed_for_s: float = 0.0,
     ) -> None:
         self._read = read
         self._refresh_s = refresh_s
-        self._resolved_for_s = resolved_for_s
+        self._resolved_for_s, self._closed_for_s = resolved_for_s, closed_for_s
         self._update_s = update_s
         self._waiting: dict[str, _Waiting] = {}
         at_once = -math.inf if refresh_s < math.inf else math.inf
@@ -239,7 +242,8 @@ class NotificationQueue:
             )
         if waiting and waiting.notice.reads_like(letter.notice):
             previous = replace(previous, notice=waiting.notice)  # its figures may be newer
-        ended_until = min(previous.ended_until, now + self._resolved_for_s)
+        ended_for_s = self._closed_for_s if previous.notice.is_unobserved else self._resolved_for_s
+        ended_until = min(previous.ended_until, now + ended_for_s)
         previous = replace(previous, refresh_at=now + self._refresh_s, ended_until=ended_until)
         if not previous.notice.over or previous.refresh_at <= previous.ended_until:
             self._sent[subject] = previous

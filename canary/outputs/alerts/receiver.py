@@ -13,6 +13,7 @@ from canary.config import Destination, Secret
 from canary.config.table import Table
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.memory import AlertMemory
+from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.queue import DueNotification, Refresh
 from canary.outputs.alerts.standing import StandingKeys
 from canary.outputs.alerts.times import AlertTimes
@@ -102,6 +103,13 @@ class Receiver(ABC):
     @abstractmethod
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
         """Make one attempt, with the present content of all secrets. The result must contain no secret."""
+
+    async def route_of_test(self, address: Secret, test: Notification) -> str:
+        """Return where the service has passed on a test like this, as text. Empty if it has no routes."""
+        return ""
+
+    def continue_alert(self, address: Secret, earlier: Notification, notice: Notification) -> None:  # noqa: B027
+        """Unless `is_paced`: send a new incident under the alert of the one that it has taken over."""
 
     def addresses(self) -> dict[str, Secret]:
         """Return the addresses that get every notification, each under a key that lasts across reloads.

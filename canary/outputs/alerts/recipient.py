@@ -63,7 +63,9 @@ class Recipient:
             SharedMessages(link, receiver, address, cursor_name, router) if receiver.is_paced else None
         )
         if self.messages is None:
-            self.queue = NotificationQueue(saved, sent, refresh.every_s, refresh.resolved_for_s)
+            self.queue = NotificationQueue(
+                saved, sent, refresh.every_s, refresh.resolved_for_s, closed_for_s=refresh.closed_for_s
+            )
         else:
             self.queue = NotificationQueue(saved, sent, self.messages.review_s, update_s=0.0)
             for notice in sent:
@@ -103,14 +105,18 @@ class Recipient:
 
     def _continue_alert(self, notice: Notification) -> None:
         """Give a new incident the alert of an earlier one, if it has taken over all that this was about."""
-        if not (self.messages and self.receiver.destination.shards and notice.incident):
+        if not (self.receiver.destination.shards and notice.incident):
             return
         before = self.queue.latest(notice.subject)
         if notice.over or (before and not before.over):
             return
         for earlier in filter(None, map(self.queue.latest, self.queue.subjects)):
-            if earlier.incident and continues(notice.incident, earlier.incident):
+            if not (earlier.incident and continues(notice.incident, earlier.incident)):
+                continue
+            if self.messages:
                 self.messages.log.share_alert(earlier.subject, notice.subject)
+            else:
+                self.receiver.continue_alert(self.address, earlier, notice)
 
     def wake(self) -> None:
         self._news.set()

@@ -25,6 +25,7 @@ from canary.journal.resuming.reserve import ReserveSlot, Slot
 from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
 from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
+from canary.outputs.alerts.queue import Refresh
 
 T = TypeVar("T")
 
@@ -83,12 +84,12 @@ class StoredAlerts:
             cursors.append((cursor, position))
         return cursors
 
-    def last_events(self, up_to: int, resolved_for_s: float) -> list[AlertEvent]:
+    def last_events(self, up_to: int, refresh: Refresh) -> list[AlertEvent]:
         """Return the last event up to this position about each subject that is open.
 
-        Subjects that have ended within `resolved_for_s` count too.
+        Subjects whose end is still repeated count too.
         """
-        read = partial(self._last_events, up_to, resolved_for_s)
+        read = partial(self._last_events, up_to, refresh)
         return list(self._read("the open incidents", read, dict[int, AlertEvent]()).values())
 
     def rows_after(self, position: int, limit: int) -> tuple[list[TransitionRow], int, str]:
@@ -166,13 +167,13 @@ class StoredAlerts:
                 self.follower.start_cursor(cursor, "transitions", position)
         return position
 
-    def _last_events(self, up_to: int, resolved_for_s: float = 0.0) -> dict[int, AlertEvent]:
+    def _last_events(self, up_to: int, refresh: Refresh) -> dict[int, AlertEvent]:
         rows = self.follower.incident_changes(up_to)
         for kind in (Blind, ClockWrong):
             if (row := self.follower.last_transition(kind, up_to)) is not None:
                 rows.append(row)
         events = {row.position: row.event for row in rows if isinstance(row.event, AlertEvent)}
-        return {position: event for position, event in events.items() if _is_current(event, resolved_for_s)}
+        return {position: event for position, event in events.items() if _is_current(event, refresh)}
 
     def _before_what_is_open(self) -> int:
         # Returns the position before the first event of all incidents and own faults that are not over.
@@ -183,7 +184,7 @@ class StoredAlerts:
         }
         beginnings = [
             first_positions[event.incident.id] if isinstance(event, IncidentChanged) else position
-            for position, event in self._last_events(self.newest).items()
+            for position, event in self._last_events(self.newest, Refresh()).items()
         ]
         return min(beginnings, default=self.newest + 1) - 1
 
@@ -199,9 +200,11 @@ def _with_old_keys(memory: AlertMemory, note: Any) -> AlertMemory:
     return memory
 
 
-def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:
+def _is_current(event: AlertEvent, refresh: Refresh) -> bool:
     resolved_wall = resolved_wall_of(event)
-    return resolved_wall is None or max(0.0, time.time() - resolved_wall) < resolved_for_s
+    is_closed = isinstance(event, IncidentChanged) and event.incident.closed_in_doubt is not None
+    repeated_s = refresh.closed_for_s if is_closed else refresh.resolved_for_s
+    return resolved_wall is None or max(0.0, time.time() - resolved_wall) < repeated_s
 
 
 def _digest(kind: str, address: str) -> str:

@@ -28,17 +28,44 @@ REMEMBERED_S = 4 * MISSING_S
 
 Labels = Mapping[str, str]
 
+ENDING = "ended"
+"""The annotation of an alert that is still open although the agent that posted it last has ended its
+incident: `resolved`, or `closed` without proof.
+"""
 
-class _OpenAlert(msgspec.Struct):
+
+class _AlertReceiver(msgspec.Struct):
+    name: str
+
+
+class _AlertStatus(msgspec.Struct):
+    state: str = ""
+
+
+class ListedAlert(msgspec.Struct):
+    """An open alert, as Alertmanager lists it."""
+
     labels: dict[str, str]
+    annotations: dict[str, str] = {}
+    receivers: list[_AlertReceiver] = []
+    status: _AlertStatus = msgspec.field(default_factory=_AlertStatus)
+
+    @property
+    def ending(self) -> str:
+        return self.annotations.get(ENDING, "")
 
 
-def read_open_alerts(answer: bytes) -> list[Labels] | None:
-    """Return the labels of each alert in an answer to `GET /api/v2/alerts`, or None for other answers."""
+def read_open_alerts(answer: bytes) -> list[ListedAlert] | None:
+    """Return the alerts in an answer to `GET /api/v2/alerts`, or None for other answers."""
     try:
-        return [alert.labels for alert in msgspec.json.decode(answer, type=list[_OpenAlert])]
+        return msgspec.json.decode(answer, type=list[ListedAlert])
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
+
+
+def as_stored(labels: Labels) -> dict[str, str]:
+    """Return the labels without those that are empty, which Alertmanager removes."""
+    return {name: value for name, value in labels.items() if value}
 
 
 class SharedAlerts:
@@ -63,9 +90,8 @@ class SharedAlerts:
         """Return True if the server has had no alert with these labels for `missing_s`.
 
         Its end may then be posted.
-        A label with an empty value counts as absent, because Alertmanager removes it.
         """
-        present = {name: value for name, value in labels.items() if value}
+        present = as_stored(labels)
         missing_since = math.inf
         for at, found in reversed(self._answers):
             if found is None or present in found:

@@ -191,6 +191,21 @@ async def test_each_alertmanager_of_a_cluster_gets_an_open_alert_again_and_again
             assert all(ends[ends.index(True) :])  # the end is repeated too
 
 
+@pytest.mark.parametrize(
+    ("is_alone", "expires_s", "expected_s"),
+    [(True, None, 4 * 86400), (False, None, 240), (True, 1200.0, 1200)],
+)
+async def test_only_a_lone_agent_posts_a_long_expiry(path, is_alone, expires_s, expected_s):
+    with Receiver() as receiver, opened(path) as journal:
+        oncall = changed(alertmanager(receiver), expires_s=expires_s)
+        async with telling(path, oncall, origin=changed(ORIGIN, is_alone=is_alone)):
+            journal.append([OPENED])
+    ((alert,),) = (request.json for request in receiver.requests if request.method == "POST")
+    assert (
+        expected_s - HANG_S < datetime.fromisoformat(alert["endsAt"]).timestamp() - time.time() < expected_s
+    )
+
+
 def is_end(request) -> bool:
     return all(alert["endsAt"].startswith("2023") for alert in request.json)
 
@@ -224,19 +239,20 @@ async def test_one_of_several_agents_stops_repeating_an_alert_and_posts_no_end(p
 
 
 async def test_the_end_of_a_shared_alert_waits_for_a_server_that_cannot_list_its_alerts_yet(path):
-    answers = iter([503, 503])
+    """The first alert does not wait."""
+    answers = iter([503, 503, 503])
     receiver = Receiver(lambda _: next(answers, 200) if receiver.arriving.method == "GET" else 200)
     origin = NotificationOrigin("demo", "us-east", is_alone=False)
     with Receiver() as other, receiver, opened(path) as journal:
         async with telling(path, alertmanager(other, receiver), origin=origin):
             journal.append([OPENED])
-            await until(other, 1)
+            await until(other, 2)
             await until(receiver, 1)
             journal.append([RESOLVED])
-            await until(other, 3)
+            await until(other, 4)
             await until(receiver, 3)
-    assert [request.method for request in other.requests] == ["POST", "GET", "POST"]
-    assert [request.method for request in receiver.requests] == ["POST", "GET", "GET", "GET", "POST"]
+    assert [request.method for request in other.requests] == ["GET", "POST", "GET", "POST"]
+    assert [request.method for request in receiver.requests] == ["GET", "POST", "GET", "GET", "GET", "POST"]
 
 
 async def test_requests_to_alertmanager_have_the_configured_credentials(path):

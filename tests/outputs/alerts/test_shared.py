@@ -18,11 +18,8 @@ from canary.config.records import ALERT_EXPIRES_S
 from canary.events import Change, IncidentChanged, IncidentId
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, notification_of
 from canary.outputs.alerts.queue import NotificationQueue
-from canary.outputs.alerts.receivers.alertmanager import (
-    RESOLVED_FOR_S,
-    alertmanager_body,
-    ends_shared_alert,
-)
+from canary.outputs.alerts.receivers.alertmanager import RESOLVED_FOR_S
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of, ends_shared_alert
 from canary.outputs.alerts.retries import RETRY_FIRST_S, RETRY_MAX_S
 from canary.outputs.alerts.shared import MISSING_S, SharedAlerts, read_open_alerts
 from canary.outputs.alerts.times import REFRESH_S
@@ -96,10 +93,8 @@ class OneAgent:
             if ends_shared_alert(due):
                 self.shared.note(server.open_alerts(wall), now)
                 may_end = {"may_end": self.shared.may_end}
-            server.post(
-                alertmanager_body(due.notice, due.before, wall, ALERT_EXPIRES_S, None, due.beside, **may_end),
-                wall,
-            )
+            alerts = alerts_of(due.notice, due.before, wall, ALERT_EXPIRES_S, None, due.beside, **may_end)
+            server.post(json.dumps(alerts).encode(), wall)
             self.queue.settle(due, float(now))
 
 
@@ -187,6 +182,7 @@ def test_the_end_is_posted_only_if_the_alert_has_been_missing_for_longer_than_ag
 
 
 def test_an_answer_that_does_not_list_alerts_is_unknown():
-    assert read_open_alerts(json.dumps([{"labels": LABELS, "status": {}}]).encode()) == [LABELS]
+    (alert,) = read_open_alerts(json.dumps([{"labels": LABELS, "status": {}}]).encode())
+    assert alert.labels == LABELS
     for answer in (b"", b"<html>", b'{"status": "ok"}', b'[{"labels": 1}]'):
         assert read_open_alerts(answer) is None

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import trace_id
-from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of
 from canary.outputs.alerts.receivers.webhook import webhook_body
 from canary.outputs.traces.links import AHEAD_S, MARGIN_S, JaegerLinks, jaeger_links
 from tests.outputs.alerts.notices import AT, told
@@ -58,7 +58,7 @@ def test_alerts_have_both_links_only_while_the_collector_accepts_traces():
     assert set(notice.jaeger) <= set(notice.links.values())
     data = json.loads(webhook_body(notice, "opened"))["data"]
     assert (data["failed_traces"], data["compare"]) == notice.jaeger
-    notes = json.loads(alertmanager_body(notice, None, AT, 60.0))[0]["annotations"]
+    notes = alerts_of(notice, None, AT, 60.0)[0]["annotations"]
     assert (notes["failed_traces_url"], notes["compare_url"]) == notice.jaeger
     assert notice.without_links().jaeger == JaegerLinks()
 

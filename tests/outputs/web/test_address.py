@@ -9,7 +9,7 @@ import pytest
 from canary.agent import origin
 from canary.config import ConfigError, parse
 from canary.drivers.plugins import Drivers
-from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of
 from canary.outputs.alerts.receivers.pagerduty import pagerduty_event
 from canary.outputs.alerts.receivers.slack import slack_body
 from canary.outputs.alerts.receivers.webhook import webhook_body
@@ -62,5 +62,5 @@ def test_each_format_links_to_the_live_page():
     )
     assert pagerduty_event(notice, "critical")["links"][0] == {"href": PAGE, "text": "live page"}
     assert json.loads(webhook_body(notice, "opened"))["data"]["live_page"] == PAGE
-    assert json.loads(alertmanager_body(notice, None, AT, 60.0))[0]["annotations"]["live_page_url"] == PAGE
+    assert alerts_of(notice, None, AT, 60.0)[0]["annotations"]["live_page_url"] == PAGE
     assert notice.link_lines[0] == f"Live page: {PAGE}"  # email and Apprise

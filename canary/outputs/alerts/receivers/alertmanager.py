@@ -1,12 +1,14 @@
 """Sends alerts to Alertmanager: `POST /api/v2/alerts`, repeatedly while they are open, as Prometheus does."""
 
 import base64
+import json
 import re
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, ClassVar
+from hashlib import blake2b
+from typing import ClassVar
 
 import msgspec
 import trio
@@ -15,12 +17,30 @@ from canary.config import Destination, Secret
 from canary.config.alerts import read_credentials
 from canary.config.records import ALERT_EXPIRES_S
 from canary.config.table import Table
-from canary.functions import TEXT
 from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, Status, extended_url, refusal_in
-from canary.outputs.alerts.notifications import Notification, NotifiedPart, iso_time
+from canary.outputs.alerts.notifications import Notification, clipped
+from canary.outputs.alerts.occurrences import OCCURRENCE, Occurrence, common_value, own_value
 from canary.outputs.alerts.queue import DueNotification, Refresh
 from canary.outputs.alerts.receiver import Receiver, Surroundings, secret_keys, url_keys
-from canary.outputs.alerts.shared import SharedAlerts, read_open_alerts
+from canary.outputs.alerts.receivers.alertmanager_alerts import (
+    ALERT_NAMES,
+    REPLACING_S,
+    Alert,
+    alert_of,
+    alert_with_ending,
+    alerts_of,
+    any_alert,
+    configured_labels,
+    ends_shared_alert,
+    own_labels,
+)
+from canary.outputs.alerts.shared import (
+    Labels,
+    ListedAlert,
+    SharedAlerts,
+    as_stored,
+    read_open_alerts,
+)
 
 RESOLVED_FOR_S = 900.0
 """How long resolved alerts are repeated, because an Alertmanager that was restarted has forgotten them.
@@ -28,11 +48,18 @@ RESOLVED_FOR_S = 900.0
 Prometheus does the same (`resolvedRetention` in its `rules/alerting.go`).
 """
 
-REPLACING_S = 10.0
-"""One of several agents posts a replaced alert as open for this time.
+LEFT_OPEN_S = 4 * 86400.0
+"""How long an alert stays open without proof of a repair: after CLOSED, or after a lone agent has died.
 
-That gives it its last text, and ends it for no other agent.
+It covers a long weekend. After five days Alertmanager forgets that it has notified, and would do so again
+(`--data.retention`).
 """
+
+LISTING_S = 2.0
+"""How long a first alert waits for the list of open ones."""
+
+NAME_MAX = 100
+"""Longest name of one of Alertmanager's receivers that is printed."""
 
 ANSWER_BYTES_MAX = 4 * 2**20
 """Longest list of open alerts that is read."""
@@ -43,7 +70,7 @@ NOT_READABLE: dict[int, Status] = dict.fromkeys((400, 401, 403, 404, 405), "refu
 LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
 """The name of a label that every version of Alertmanager accepts."""
 
-OWN_LABELS = ("alertname", "agent", "fleet", "kind", "severity", "shard")
+OWN_LABELS = ("alertname", "agent", "fleet", "kind", OCCURRENCE, "severity", "shard")
 """The labels of alerts that canary sets itself, by which Alertmanager recognises an alert."""
 
 
@@ -59,8 +86,8 @@ class Alertmanager(Receiver):
         "labels.NAME": "A label of your own that all alerts get. It cannot replace one that canary sets.",
         "severity": 'The label `severity` of a page. Default: `"page"`.',
         "ticket_severity": 'The label `severity` of a ticket. Default: `"ticket"`.',
-        "expires": 'When Alertmanager resolves an alert that is not repeated. Default: `"4m"`. '
-        "`canary run --for` adds 45 minutes to two hours to the default, to last until the next run.",
+        "expires": "When Alertmanager resolves an alert that is not repeated. Default: four days for a lone "
+        "agent, four minutes for one of several, and 49 to 124 minutes for `canary run --for`.",
     }
     is_paced = False
 
@@ -69,6 +96,11 @@ class Alertmanager(Receiver):
         self._shared: defaultdict[Secret, SharedAlerts] = defaultdict(
             lambda: SharedAlerts(around.times.missing_s)
         )
+        # An address may be a secret, and the journal stores these keys.
+        self._keys = {
+            url: blake2b(f"{destination.name} {url.reveal()}".encode(), digest_size=8).hexdigest()
+            for url in destination.urls
+        }
 
     @staticmethod
     def read(table: Table) -> Destination:
@@ -78,27 +110,161 @@ class Alertmanager(Receiver):
         expires_s = table.duration("expires", ALERT_EXPIRES_S)
         if expires_s < ALERT_EXPIRES_S:
             table.problem("expires", "must be at least 4m, because open alerts are repeated every minute")
-        severities = _read_severities(table)
+        severities, chosen_s = _read_severities(table), expires_s if table.has("expires") else None
         return Destination(
-            table.key, "alertmanager", urls, secret, user, labels, expires_s=expires_s, severities=severities
+            table.key, "alertmanager", urls, secret, user, labels, expires_s=chosen_s, severities=severities
         )
 
     def addresses(self) -> dict[str, Secret]:
         return {_alerts_url(url): url for url in self.destination.urls}
 
     def refresh(self) -> Refresh:
-        return Refresh(self.around.times.refresh_s, RESOLVED_FOR_S)
+        return Refresh(self.around.times.refresh_s, RESOLVED_FOR_S, LEFT_OPEN_S)
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        sender, shared = self.around.sender, self._shared[address]
-        if due.notice.origin.is_alone or not ends_shared_alert(due):
-            return await sender.send(alertmanager_request(self.destination, address, due))
-        found = await sender.send(open_alerts_request(self.destination, address))
+        notice, occurrence = due.notice, await self._occurrence(address, due)
+        beside = tuple(other for other in due.beside if self._value(address, other) == occurrence.value)
+        due = replace(due, beside=beside)
+        if notice.is_unobserved:
+            return await self._leave_open(address, due, occurrence)
+        if notice.about == "incident" and not (occurrence.is_own or notice.origin.is_alone):
+            return await self._send_shared(address, due, occurrence)
+        alerts = self._alerts(due, occurrence, any_alert)
+        # An alert with other labels, as before a change of `severity`, would stay open for days. Its end
+        # is posted only once, so it must be in the past also for a server whose clock is behind.
+        posted, past_wall = [as_stored(one["labels"]) for one in alerts], min(notice.opened_wall, time.time())
+        others = (labels for labels in occurrence.labels if labels not in posted)
+        alerts += [alert_of(notice.as_replaced(), labels, past_wall) for labels in others]
+        return await self._post(address, due, occurrence, alerts)
+
+    def continue_alert(self, address: Secret, earlier: Notification, notice: Notification) -> None:
+        if (occurrence := self._known(earlier).get(self._keys[address])) and not occurrence.has_ended:
+            self._known(notice)[self._keys[address]] = Occurrence(occurrence.value, occurrence.is_own)
+
+    async def route_of_test(self, address: Secret, test: Notification) -> str:
+        found, listed = await self._listed(address, test)
+        (labels,) = self._labels_of(test, "")
+        same = (one for one in listed or () if as_stored(one.labels | {OCCURRENCE: ""}) == labels)
+        if (alert := max(same, key=lambda one: one.annotations.get("incident", ""), default=None)) is None:
+            return f"but its route is unknown: {found.why or 'the server does not list the alert'}"
+        names = ", ".join(json.dumps(clipped(one.name, NAME_MAX)) for one in alert.receivers)
+        muted = ", but silenced or inhibited" if alert.status.state == "suppressed" else ""
+        return f"routed to the receiver {names}{muted}"
+
+    async def _send_shared(
+        self, address: Secret, due: DueNotification, occurrence: Occurrence
+    ) -> AttemptResult:
+        """Post alerts that other agents may keep open. `shared.py` explains when their end is posted."""
+        if not ends_shared_alert(due):
+            return await self._post(address, due, occurrence, self._alerts(due, occurrence, any_alert))
+        found, listed = await self._listed(address, due.notice)
         if found.status == "retry":
             return found
-        listed = read_open_alerts(found.answer) if found.status == "accepted" else None
-        shared.note(listed, trio.current_time())
-        return await sender.send(alertmanager_request(self.destination, address, due, shared.may_end))
+        open_labels = None if listed is None else [one.labels for one in listed]
+        self._shared[address].note(open_labels, trio.current_time())
+        alerts = self._alerts(due, occurrence, self._shared[address].may_end)
+        if due.notice.over and not due.is_refresh:
+            # They expire with the text of the end, and no agent joins them with its next incident.
+            expiring = (labels for labels in self._ending(due, occurrence) if labels in (open_labels or ()))
+            alerts += [alert_with_ending(due.notice, one, time.time() + REPLACING_S) for one in expiring]
+        return await self._post(address, due, occurrence, alerts)
+
+    async def _leave_open(
+        self, address: Secret, due: DueNotification, occurrence: Occurrence
+    ) -> AttemptResult:
+        """Keep the alerts of a closed incident open, until a person or another agent has the last word."""
+        notice, now_wall, kept = due.notice, time.time(), self._ending(due, occurrence)
+        if due.is_refresh:
+            found, listed = await self._listed(address, notice)
+            if found.status == "retry":
+                return found
+            kept = [one.labels for one in listed or () if one.labels in kept and one.ending == "closed"]
+        occurrence.has_ended = True
+        until_wall = min(
+            now_wall + self._holds_s(occurrence, notice), (notice.resolved_wall or 0.0) + LEFT_OPEN_S
+        )
+        if not kept or until_wall <= now_wall:
+            return AttemptResult("unneeded")
+        alerts = [alert_with_ending(notice, labels, until_wall) for labels in kept]
+        return await self.around.sender.send(post_request(self.destination, address, alerts))
+
+    async def _post(
+        self, address: Secret, due: DueNotification, occurrence: Occurrence, alerts: list[Alert]
+    ) -> AttemptResult:
+        current = [] if due.notice.over else self._labels_of(due.notice, occurrence.value)
+        # An attempt that fails may have opened them all the same.
+        occurrence.labels += [labels for labels in current if labels not in occurrence.labels]
+        result = await self.around.sender.send(post_request(self.destination, address, alerts))
+        if result.status == "accepted":
+            occurrence.labels, occurrence.has_ended = current or occurrence.labels, due.notice.over
+        return result
+
+    def _alerts(
+        self, due: DueNotification, occurrence: Occurrence, may_end: Callable[[Labels], bool]
+    ) -> list[Alert]:
+        labels, severities = self._added_labels(occurrence.value), self.destination.severities
+        now_wall, holds_s = time.time(), self._holds_s(occurrence, due.notice)
+        return alerts_of(due.notice, due.before, now_wall, holds_s, labels, due.beside, may_end, severities)
+
+    def _ending(self, due: DueNotification, occurrence: Occurrence) -> list[dict[str, str]]:
+        """Return the labels of the alerts of an incident that no other open one has too."""
+        needed = [labels for other in due.beside for labels in self._labels_of(other, occurrence.value)]
+        return [labels for labels in occurrence.labels if labels not in needed]
+
+    def _added_labels(self, value: str) -> dict[str, str]:
+        return dict(self.destination.labels) | ({OCCURRENCE: value} if value else {})
+
+    def _labels_of(self, notice: Notification, value: str) -> list[dict[str, str]]:
+        added, severities = self._added_labels(value), self.destination.severities
+        return [as_stored(configured_labels(own, added, severities)) for own in own_labels(notice)]
+
+    def _holds_s(self, occurrence: Occurrence, notice: Notification) -> float:
+        # Of a common alert, the latest expiry that any agent has posted counts, and no agent posts its end.
+        is_lasting = occurrence.is_own and notice.origin.is_alone and notice.about != "test"
+        return self.destination.expires_s or (LEFT_OPEN_S if is_lasting else ALERT_EXPIRES_S)
+
+    async def _occurrence(self, address: Secret, due: DueNotification) -> Occurrence:
+        """Return the occurrence that `due` belongs to. A new one is stored."""
+        notice, key, known = due.notice, self._keys[address], self._known(due.notice)
+        if key in known and not (known[key].has_ended and due.stage == "opened"):
+            return known[key]
+        # The next run, or the next start of a container, may have another journal.
+        keeps_journal = self.around.standing is None and not notice.is_start_refused
+        is_own = keeps_journal and (notice.origin.is_alone or notice.about not in ("incident", "agent"))
+        if due.before is not None and key not in known:
+            # The journal has an alert that was opened without the label. With it, it would page again.
+            known[key] = Occurrence("", is_own, self._labels_of(due.before, ""))
+            return known[key]
+        value = own_value(notice) if is_own else await self._common_value(address, notice)
+        # All members of a cluster must get the same labels.
+        sibling = next((one for one in known.values() if one.value and not one.has_ended), None)
+        known[key] = Occurrence(sibling.value, sibling.is_own) if sibling else Occurrence(value, is_own)
+        return known[key]
+
+    async def _common_value(self, address: Secret, notice: Notification) -> str:
+        listed = None
+        with trio.move_on_after(LISTING_S):
+            _, listed = await self._listed(address, notice)
+        earlier = (
+            one for subject in self.around.memory.subjects.values() for one in subject.occurrences.values()
+        )
+        return common_value(notice, self._labels_of(notice, ""), listed or (), earlier)
+
+    def _known(self, notice: Notification) -> dict[str, Occurrence]:
+        remembered = self.around.memory.subjects.get(notice.subject)
+        return remembered.occurrences if remembered else {}
+
+    def _value(self, address: Secret, notice: Notification) -> str:
+        occurrence = self._known(notice).get(self._keys[address])
+        return occurrence.value if occurrence else ""
+
+    async def _listed(
+        self, address: Secret, notice: Notification
+    ) -> tuple[AttemptResult, list[ListedAlert] | None]:
+        """Ask for the open alerts with the name of this one. The list is None if the server gave none."""
+        request = open_alerts_request(self.destination, address, ALERT_NAMES[notice.about])
+        found = await self.around.sender.send(request)
+        return found, read_open_alerts(found.answer) if found.status == "accepted" else None
 
 
 def _read_severities(table: Table) -> dict[str, str]:
@@ -121,52 +287,20 @@ def _read_labels(table: Table) -> dict[str, str]:
     return labels
 
 
-def _anything(_: Mapping[str, str]) -> bool:
-    return True
-
-
-def alertmanager_request(
-    destination: Destination,
-    url: Secret,
-    due: DueNotification,
-    may_end: Callable[[Mapping[str, str]], bool] = _anything,
-) -> HttpRequest:
-    """Return the request that sends a notification to the Alertmanager at `url`.
-
-    `may_end` is as in `alertmanager_body`.
-    """
-    body = alertmanager_body(
-        due.notice,
-        due.before,
-        time.time(),
-        destination.expires_s,
-        destination.labels,
-        due.beside,
-        may_end,
-        destination.severities,
-    )
+def post_request(destination: Destination, url: Secret, alerts: list[Alert]) -> HttpRequest:
     headers = {"Content-Type": "application/json"} | _authority(destination)
-    return HttpRequest(_alerts_url(url), body, headers, refusal=refusal_in)
+    return HttpRequest(_alerts_url(url), msgspec.json.encode(alerts), headers, refusal=refusal_in)
 
 
-def open_alerts_request(destination: Destination, url: Secret) -> HttpRequest:
-    """Return the request that asks the Alertmanager at `url` for its open alerts about incidents."""
-    only = "filter=alertname%3D%22CanaryIncident%22"
+def open_alerts_request(destination: Destination, url: Secret, name: str) -> HttpRequest:
+    """Return the request that asks the Alertmanager at `url` for its open alerts with this name."""
     return HttpRequest(
-        _alerts_url(url, only),
+        _alerts_url(url, f"filter=alertname%3D%22{name}%22"),
         headers=_authority(destination),
         method="GET",
         final=NOT_READABLE,
         answer_max=ANSWER_BYTES_MAX,
     )
-
-
-def ends_shared_alert(due: DueNotification) -> bool:
-    """Return True if this notification ends an alert that other agents may have posted too."""
-    if due.notice.about != "incident":
-        return False  # its labels contain the name of the agent
-    current = [] if due.notice.over else _labels(due.notice)
-    return any(own not in current for own in _labels(due.before or due.notice))
 
 
 def _alerts_url(url: Secret, query: str = "") -> str:
@@ -180,100 +314,3 @@ def _authority(destination: Destination) -> dict[str, str]:
     if not destination.user:
         return {"Authorization": f"Bearer {token}"}
     return {"Authorization": f"Basic {base64.b64encode(f'{destination.user}:{token}'.encode()).decode()}"}
-
-
-def alertmanager_body(
-    notice: Notification,
-    previous: Notification | None,
-    now_wall: float,
-    holds_s: float,
-    labels: Mapping[str, str] | None = None,
-    beside: Iterable[Notification] = (),
-    may_end: Callable[[Mapping[str, str]], bool] = _anything,
-    severities: Mapping[str, str] | None = None,
-) -> bytes:
-    """Return the JSON body of `POST /api/v2/alerts`: a list of alerts.
-
-    Args:
-        previous: the previous notification about the same failure, or None. An alert that was in it and is
-            not in `notice` ends when the new state began.
-        holds_s: an alert ends after this time, unless it is sent again.
-        labels: labels that all alerts get.
-        beside: notifications about other failures that are not over. An alert that is in one of them is not
-            ended: two incidents of one kind on one shard have the same labels, so their common alert ends
-            with the last of them.
-        may_end: is called with the labels of each alert that has ended. If it returns False, the alert is
-            left out.
-        severities: the values of the label `severity` in place of `page` and `ticket`.
-    """
-    # If the clock was set back since the end, `resolved_wall` is in the future and would keep the alert open
-    # until then.
-    end_wall = now_wall + holds_s if notice.resolved_wall is None else min(notice.resolved_wall, now_wall)
-    current = _labels(notice)
-    states = [(own, notice, end_wall) for own in current]
-    if previous is not None:
-        gone_wall = min(notice.at_wall, now_wall)
-        is_replaced = notice.is_urgent_after(previous)
-        ended = replace(notice.as_replaced(), opened_wall=previous.opened_wall) if is_replaced else previous
-        states += [(own, ended, gone_wall) for own in _labels(previous) if own not in current]
-    others = list(beside)
-    alerts = []
-    for own, about, until_wall in states:
-        still = next((other for other in others if own in _labels(other)), None)
-        if until_wall <= now_wall and still is not None:
-            about, until_wall = still, now_wall + holds_s
-        # `function` is not among OWN_LABELS, because configurations may have had such a label before canary
-        # did.
-        function = {"function": own["function"]} if "function" in own else {}
-        severity = {"severity": (severities or {}).get(own["severity"], own["severity"])}
-        alert = _alert(about, own | severity | dict(labels or {}) | function, until_wall)
-        if until_wall > now_wall or may_end(alert["labels"]):
-            alerts.append(alert)
-        elif about.over and not notice.over and now_wall < notice.at_wall + REPLACING_S:
-            alerts.append(_alert(about, alert["labels"], now_wall + REPLACING_S))
-    return msgspec.json.encode(alerts)
-
-
-def _labels(notice: Notification) -> list[dict[str, str]]:
-    # Two agents that see the same fault return the same labels, so Alertmanager treats their alerts as one.
-    fleet = {"fleet": notice.origin.fleet, "severity": "ticket" if notice.is_mild else "page"}
-    if notice.about == "incident":
-        if notice.escalations:
-            fleet["page_number"] = str(notice.escalations + 1)
-        parts = notice.paged_parts or notice.parts
-        return [fleet | _part_labels(part) | {"shard": shard} for part in parts for shard in part.shards]
-    if notice.peer is not None:
-        return [{"alertname": "CanaryAgentDown", "agent": notice.peer.name or notice.peer.url} | fleet]
-    if notice.about == "blind":
-        return [{"alertname": "CanaryBlind", "agent": notice.origin.agent} | fleet]
-    if notice.about == "clock":
-        return [{"alertname": "CanaryClock", "agent": notice.origin.agent} | fleet]
-    return [{"alertname": "CanaryTest"} | fleet]
-
-
-def _part_labels(part: NotifiedPart) -> dict[str, str]:
-    labels = {
-        "alertname": "CanaryIncident",
-        "kind": part.kind,
-        "severity": "ticket" if part.is_ticket else "page",
-    }
-    return labels if part.function == TEXT else labels | {"function": part.function}
-
-
-def _alert(notice: Notification, labels: dict[str, str], end_wall: float) -> dict[str, Any]:
-    annotations = {
-        "summary": notice.summary,
-        "description": notice.description,
-        "incident": notice.subject,
-        "agent": notice.origin.agent,
-        "traces": " ".join(notice.traces),
-        "failed_traces_url": notice.jaeger.search,
-        "compare_url": notice.jaeger.compare,
-        "runbook_url": notice.runbook,
-        "live_page_url": notice.origin.live_page,
-    }
-    # Alertmanager rejects an alert that ends before it starts, which a clock that was set back could cause.
-    times = {"startsAt": iso_time(min(notice.opened_wall, end_wall)), "endsAt": iso_time(end_wall)}
-    source = {"generatorURL": notice.traces[0]} if notice.traces else {}
-    texts = {name: text for name, text in annotations.items() if text}
-    return {"labels": labels, "annotations": texts, **times, **source}

@@ -1,9 +1,5 @@
 """The alerts that Alertmanager gets: their labels, annotations and times."""
 
-import json
-import time
-from datetime import datetime
-
 import pytest
 from msgspec import structs
 
@@ -16,13 +12,8 @@ from canary.outputs.alerts.notifications import (
     notification_of_a_test,
 )
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receivers.alertmanager import (
-    alertmanager_body,
-    alertmanager_request,
-    ends_shared_alert,
-    open_alerts_request,
-)
-from canary.outputs.alerts.times import REFRESH_S
+from canary.outputs.alerts.receivers.alertmanager import open_alerts_request
+from canary.outputs.alerts.receivers.alertmanager_alerts import alerts_of, ends_shared_alert
 from tests.outputs.alerts.notices import (
     AT,
     HERE,
@@ -37,7 +28,7 @@ from tests.outputs.alerts.notices import (
 
 
 def alerts(notice: Notification, before: Notification | None = None, now: float = AT) -> list[dict]:
-    return json.loads(alertmanager_body(notice, before, now, 240.0))
+    return alerts_of(notice, before, now, 240.0)
 
 
 def labels(found: list[dict]) -> list[dict]:
@@ -91,28 +82,6 @@ def test_an_alert_without_links_has_no_empty_annotations():
     assert "generatorURL" not in alert
 
 
-def test_an_open_alert_outlasts_three_refreshes_that_fail():
-    destination = Destination("oncall", "alertmanager", (Secret("http://127.0.0.1"),))
-    due = DueNotification(told(), "opened", None, 1)
-    began_wall = time.time()
-    request = alertmanager_request(destination, destination.urls[0], due)
-    assert request.headers == {"Content-Type": "application/json"}
-    (alert,) = json.loads(request.body)
-    assert datetime.fromisoformat(alert["endsAt"]).timestamp() > began_wall + 3 * REFRESH_S
-
-
-def test_an_alert_of_a_scheduled_run_is_open_until_the_next_run():
-    destination = Destination(
-        "oncall", "alertmanager", (Secret("http://127.0.0.1"),), labels={"team": "chat"}, expires_s=1200
-    )
-    began_wall = time.time()
-    due = DueNotification(told(), "updated", told(kind=Kind.LOST), 1)
-    alert, ended = json.loads(alertmanager_request(destination, destination.urls[0], due).body)
-    assert (alert["labels"]["kind"], ended["labels"]["kind"]) == ("undelivered", "lost")
-    assert alert["labels"]["team"] == "chat"
-    assert 1199 < datetime.fromisoformat(alert["endsAt"]).timestamp() - began_wall < 1260
-
-
 def test_an_alert_that_is_no_longer_true_ends_when_the_new_state_began():
     lost, undelivered = alerts(told(kind=Kind.LOST, at=AT + 3), told(), now=AT + 5)
     assert (lost["labels"]["kind"], lost["endsAt"]) == ("lost", "2023-11-14T22:19:09.000Z")
@@ -130,33 +99,19 @@ def test_a_resolved_incident_ends_its_alerts_when_it_ended():
 
 def test_an_alert_that_two_incidents_share_ends_with_the_last_of_them():
     other = told(id="i2", onset_wall=AT - 60, shards=("eu", "us-east"))
-    over = json.loads(alertmanager_body(told(Change.RESOLVED), told(), AT + 500, 240.0, None, [other]))
+    over = alerts_of(told(Change.RESOLVED), told(), AT + 500, 240.0, None, [other])
     assert [alert["annotations"]["incident"] for alert in over] == ["i2"]
     assert over[0]["endsAt"] == "2023-11-14T22:27:24.000Z"
-    both_open = json.loads(alertmanager_body(told(), None, AT, 240.0, None, [other]))
+    both_open = alerts_of(told(), None, AT, 240.0, None, [other])
     assert [alert["annotations"]["incident"] for alert in both_open] == ["i1"]
     elsewhere = told(id="i2", shards=("singapore",))
-    (ended,) = json.loads(
-        alertmanager_body(told(Change.RESOLVED), told(), AT + 500, 240.0, None, [elsewhere])
-    )
+    (ended,) = alerts_of(told(Change.RESOLVED), told(), AT + 500, 240.0, None, [elsewhere])
     assert (ended["annotations"]["incident"], ended["endsAt"]) == ("i1", "2023-11-14T22:16:00.000Z")
 
 
-def test_a_request_does_not_end_the_alert_of_another_incident_that_is_still_open():
-    destination = Destination("oncall", "alertmanager", (Secret("http://127.0.0.1"),))
-    due = DueNotification(told(Change.RESOLVED), "resolved", told(), 1, (told(id="i2"),))
-    (alert,) = json.loads(alertmanager_request(destination, destination.urls[0], due).body)
-    assert alert["annotations"]["incident"] == "i2"
-    assert datetime.fromisoformat(alert["endsAt"]).timestamp() > time.time()
-
-
 def test_a_request_leaves_out_the_end_of_an_alert_that_other_agents_may_still_see():
-    destination = Destination(
-        "oncall", "alertmanager", (Secret("http://127.0.0.1"),), labels={"team": "chat"}
-    )
-    due, asked = DueNotification(told(Change.RESOLVED), "resolved", told(), 1), []
-    request = alertmanager_request(destination, destination.urls[0], due, lambda found: asked.append(found))
-    assert request.body == b"[]"
+    asked = []
+    assert alerts_of(told(Change.RESOLVED), told(), AT + 500, 240.0, {"team": "chat"}, (), asked.append) == []
     assert [(found["kind"], found["team"]) for found in asked] == [("undelivered", "chat")]
 
 
@@ -180,17 +135,19 @@ def test_a_blind_agent_and_a_test_have_alerts_of_their_own():
 
 
 def test_the_operators_labels_are_on_open_and_on_ended_alerts():
-    both = json.loads(alertmanager_body(told(kind=Kind.LOST), told(), AT, 240.0, {"team": "chat"}))
+    both = alerts_of(told(kind=Kind.LOST), told(), AT, 240.0, {"team": "chat"})
     assert [alert["labels"]["team"] for alert in both] == ["chat", "chat"]
     assert [alert["labels"]["kind"] for alert in both] == ["lost", "undelivered"]
-    (alert,) = json.loads(alertmanager_body(told(), None, AT, 240.0, {"severity": "ticket"}))
+    (alert,) = alerts_of(told(), None, AT, 240.0, {"severity": "ticket"})
     assert alert["labels"]["severity"] == "ticket"
 
 
 def test_the_open_alerts_are_requested_with_the_configured_credentials():
     """A server that never lists its alerts must be told from one that does not answer at present."""
     url = Secret("http://127.0.0.1/prefix")
-    request = open_alerts_request(Destination("oncall", "alertmanager", (url,), Secret("token")), url)
+    request = open_alerts_request(
+        Destination("oncall", "alertmanager", (url,), Secret("token")), url, "CanaryIncident"
+    )
     address = "http://127.0.0.1/prefix/api/v2/alerts?filter=alertname%3D%22CanaryIncident%22"
     assert (request.method, request.url) == ("GET", address)
     assert request.headers == {"Authorization": "Bearer token"}
@@ -228,8 +185,7 @@ def test_keys_choose_the_severities_of_all_alerts(keys, page, ticket):
     destination = configured("alertmanager", url="http://alertmanager:9093", **keys)
 
     def severity(notice: Notification) -> str:
-        due = DueNotification(notice, "opened", None, 1)
-        (alert,) = json.loads(alertmanager_request(destination, destination.urls[0], due).body)
+        (alert,) = alerts_of(notice, None, AT, 240.0, severities=destination.severities)
         return alert["labels"]["severity"]
 
     pages = told(), told(Change.RESOLVED), blind(over=False), notification_of_a_test(HERE, AT)
