@@ -1,6 +1,7 @@
 """The generated pages are up to date."""
 
 import json
+import re
 
 import jsonschema
 import pytest
@@ -23,8 +24,10 @@ def test_the_committed_file_equals_the_generated_one(path):
     assert (ROOT / path).read_text() == FILES[path](), f"renew {path} with: make reference"
 
 
-def test_the_rules_for_the_prometheus_operator_are_those_for_prometheus():
-    assert yaml.safe_load(prometheus_rule())["spec"] == yaml.safe_load(RULES.read_text())
+def test_the_rules_for_the_prometheus_operator_are_those_for_prometheus_with_other_severities():
+    rules = re.sub(r'(severity(: |="))critical', r"\1page", prometheus_rule())
+    rules = re.sub(r'(severity(: |="))warning', r"\1ticket", rules)
+    assert yaml.safe_load(rules)["spec"] == yaml.safe_load(RULES.read_text())
 
 
 def test_every_page_that_is_marked_as_generated_has_a_generator():
