@@ -83,7 +83,7 @@ def answered_by(node: str, build: str) -> Iterator[None]:
         raise
 
 
-def origin_of(error: DriverError) -> tuple[str, str]:
+def node_and_build_of(error: DriverError) -> tuple[str, str]:
     """Return the node and the build that an error or its cause names. Each may be `unknown`."""
     named = error.__cause__ if not error.node and isinstance(error.__cause__, DriverError) else error
     return named.node or UNKNOWN, named.build or UNKNOWN

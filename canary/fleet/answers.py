@@ -26,7 +26,7 @@ from canary.drivers import (
 )
 from canary.drivers.codes import code_of
 from canary.drivers.logins import LongWait
-from canary.drivers.node_names import origin_of
+from canary.drivers.node_names import node_and_build_of
 from canary.events import Acked, Heartbeat, Refused, Unanswered
 from canary.fleet.bugs import DriverBug
 
@@ -65,7 +65,7 @@ def acked(heartbeat: Heartbeat, result: Accepted) -> Acked:
 
 def not_acked(heartbeat: Heartbeat, error: DriverError, is_excused: bool) -> Refused | Unanswered:
     """Return a failed send as a fact. `is_excused` applies to a refusal."""
-    now, code, (node, build) = trio.current_time(), code_of(error), origin_of(error)
+    now, code, (node, build) = trio.current_time(), code_of(error), node_and_build_of(error)
     if is_refusal(error):
         return Refused(heartbeat.id, now, str(error), is_excused, code=code, node=node, build=build)
     return Unanswered(heartbeat.id, now, str(error), is_own_matter(error), code=code, node=node, build=build)

@@ -15,7 +15,7 @@ from canary.config.records import NodeFrom
 from canary.drivers import DriverError
 from canary.drivers.codes import code_of
 from canary.drivers.net.tracing import Tracing
-from canary.drivers.node_names import named_build, named_node, origin_of
+from canary.drivers.node_names import named_build, named_node, node_and_build_of
 from canary.events import UNKNOWN, Attempted, Canary, HeartbeatId, Operation, is_sampled, trace_id
 
 WINDOW_S, FAILURES_MAX = 60.0, 10
@@ -123,7 +123,7 @@ class Attempt(Tracing):
         self._report = report
         self._places = places
 
-    def origin(self, failure: DriverError | None = None) -> tuple[str, str]:
+    def node_and_build(self, failure: DriverError | None = None) -> tuple[str, str]:
         """Return `Tried.node` and `Tried.build` of this attempt. Call this before `end`.
 
         Behind a load balancer, they are what the failure names, or else the last HTTP answer. Otherwise the
@@ -131,7 +131,7 @@ class Attempt(Tracing):
         """
         if not self._canary.is_balanced:
             return self._canary.node or UNKNOWN, ""
-        named = (UNKNOWN, UNKNOWN) if failure is None else origin_of(failure)
+        named = (UNKNOWN, UNKNOWN) if failure is None else node_and_build_of(failure)
         if named != (UNKNOWN, UNKNOWN) or self.last_answer is None:
             return named
         status, headers, body = self.last_answer

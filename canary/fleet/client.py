@@ -497,7 +497,7 @@ class Client:
 
     async def _end_failed_attempt(self, attempt: Attempt, failure: DriverError, began_at: float) -> None:
         """Trace and report that a session has failed to open."""
-        node, build = attempt.origin(failure)
+        node, build = attempt.node_and_build(failure)
         try:
             if not isinstance(failure, OWN_MATTERS):
                 attempt.end(str(failure), node)

@@ -202,7 +202,7 @@ class ShardLookups:
             )
             return
         self._pauses.note_success(asker.name, oracle)
-        node, build = attempt.origin()
+        node, build = attempt.node_and_build()
         await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle, node=node, build=build))
 
     async def _report_failure(
@@ -216,7 +216,7 @@ class ShardLookups:
         if isinstance(failure, LookForbidden) and oracle not in self._answered_oracles:
             remedy = failure.remedy  # a read that has never worked is a configuration error
         is_slow = isinstance(failure, _SlowAnswer)
-        node, build = attempt.origin(failure)
+        node, build = attempt.node_and_build(failure)
         if not is_own and not remedy:
             attempt.end(str(failure), node)
         await self._tell(
@@ -264,7 +264,7 @@ async def read_again(
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
         name = asker.canary.name
         at = trio.current_time()
-        node, build = attempt.origin(failure)
+        node, build = attempt.node_and_build(failure)
         call = Tried(
             name,
             Aspect.READ,

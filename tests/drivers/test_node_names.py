@@ -13,9 +13,10 @@ from canary.config import ConfigError
 from canary.config.records import NodeFrom
 from canary.drivers import AttachError, DriverError, EarlyConnection, OwnFault
 from canary.drivers.net.identity import ClientIdentity, connecting_as
+from canary.drivers.net.stopwatch import Stopwatch
 from canary.drivers.net.transport import REPEATABLE
 from canary.drivers.network import Sockets, SourceAddressError
-from canary.drivers.node_names import named_node, origin_of
+from canary.drivers.node_names import named_node, node_and_build_of
 from canary.drivers.plugins import Drivers
 from tests.drivers.conftest import CANARIES, SHARD, open_and_close
 from tests.drivers.custom.chats import ONE, PHOENIX, TWO, described
@@ -88,7 +89,7 @@ async def test_stream_names_the_node_and_build_of_a_failed_send(odd, beat, autoj
     async with Drivers().open(SHARD, "drill", 1.0, odd) as driver:
         with pytest.raises(DriverError) as raised:
             await driver.send(CANARIES[0], beat(CANARIES[0]))
-    assert origin_of(raised.value) == ("n3", "b2")
+    assert node_and_build_of(raised.value) == ("n3", "b2")
 
 
 @pytest.mark.parametrize(
@@ -118,7 +119,7 @@ async def test_a_refused_greeting_names_its_node(odd, says, autojump_clock):
     async with opened(POSTED + keys, odd) as driver:
         with pytest.raises(AttachError) as raised:
             await open_and_close(driver.attach(ONE))
-    assert origin_of(raised.value) == ("n7", "unknown")
+    assert node_and_build_of(raised.value) == ("n7", "unknown")
 
 
 @pytest.mark.parametrize("status", [201, 403, 500])
@@ -142,7 +143,7 @@ async def test_a_send_gets_the_build_of_no_other_node(
             accepted = await driver.send(ONE, beat(ONE))
             found = accepted.node, accepted.build
         except DriverError as error:
-            found = origin_of(error)
+            found = node_and_build_of(error)
     assert found == origin
 
 
@@ -157,6 +158,32 @@ async def test_a_session_opens_although_the_marks_for_its_subscription_cannot_be
     odd.websocket, odd.rest = says(), rest
     async with opened(POSTED + 'subscribe.frame = { join = "{room}" }', odd) as driver, driver.attach(ONE):
         assert len(odd.requests) == 3
+
+
+async def test_slow_marks_are_no_slow_connection(odd, says, autojump_clock):
+    async def rest(request):
+        await trio.sleep(60)
+
+    odd.websocket, odd.rest = says(), rest
+    with Stopwatch() as watch:
+        async with (
+            opened(POSTED + 'subscribe.frame = { join = "{room}" }', odd) as driver,
+            driver.attach(ONE),
+        ):
+            assert trio.current_time() - watch.began_at < 0.5 < trio.current_time()
+
+
+@pytest.mark.parametrize("status", [200, 403, 500])
+async def test_a_read_of_the_history_has_its_own_node(odd, says, beat, autojump_clock, status):
+    odd.websocket = says(headers=[("X-Node", "n1")])
+    odd.rest = lambda _: httpx.Response(status, headers={"X-Node": "n2"}, json=[])
+    keys = 'node_from = "header:X-Node"\nhistory = { get = "/messages", list = "." }'
+    async with opened(POSTED + keys, odd) as driver, driver.attach(ONE):
+        try:
+            node = (await driver.stored(ONE, [beat(ONE)])).node
+        except DriverError as error:
+            node, _ = node_and_build_of(error)
+    assert node == "n2"
 
 
 @pytest.mark.parametrize("key", ["node_from", "connect.take.node"])

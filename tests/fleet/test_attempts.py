@@ -130,4 +130,4 @@ async def test_an_attempt_has_the_node_of_the_answer_that_decided_it(status, fai
     with attempts.begin(Operation.READ, ONE) as attempt:
         record_answer(200, httpx.Headers({"X-Node": "n1"}), b'{"build": "b1"}')
         record_answer(status, httpx.Headers({"X-Node": "n2"}), b'{"build": "b2"}')
-    assert attempt.origin(failure) == (node, node.replace("n2", "b2"))
+    assert attempt.node_and_build(failure) == (node, node.replace("n2", "b2"))

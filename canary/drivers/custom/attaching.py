@@ -4,7 +4,7 @@ That includes the websockets, their greeting, the application's hello, and the s
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
@@ -182,7 +182,9 @@ class Attacher:
             confirm = self.description.confirm
             is_in_doubt = confirm == "open" and unawaited.may_be_refused and session.can_send
             if is_in_doubt or (confirm == "probe" and session.canary.member):
-                with suppress(_Unconfirmed):  # heartbeats show whether sending or receiving fails
+                # A mark that is sent over HTTP takes the time of a send and a delivery, which heartbeats
+                # measure. They also show which of the two fails.
+                with suppress(_Unconfirmed), own_wait() if self.description.send.method else nullcontext():
                     for room in self.rooms:
                         await self._probe(session, room, unawaited)
 

@@ -37,8 +37,8 @@ from canary.drivers.codes import TIMEOUT
 from canary.drivers.custom.accounts import Accounts
 from canary.drivers.custom.attaching import Attacher, StepUnanswered
 from canary.drivers.custom.connections import Room
-from canary.drivers.custom.description import Description
-from canary.drivers.custom.history import read_by_frame, read_list, read_messages
+from canary.drivers.custom.description import DescribedHistory, Description
+from canary.drivers.custom.history import HistoryAnswer, read_by_frame, read_list, read_messages
 from canary.drivers.custom.messages import masked
 from canary.drivers.custom.remedy import SessionRemedy
 from canary.drivers.custom.room_ids import RoomIds
@@ -61,6 +61,7 @@ from canary.drivers.lookup_sessions import LookupSessions
 from canary.drivers.net.pinning import PIN
 from canary.drivers.net.stopwatch import own_turn, own_wait
 from canary.drivers.network import Network
+from canary.drivers.node_names import answered_by
 from canary.drivers.websocket import HELLO_S
 from canary.events import UNKNOWN, Canary
 
@@ -335,7 +336,7 @@ class Clients:
         async with AsyncExitStack() as stack:
             yield await self._open(stack, canary, replace(self._attacher, rooms=rooms))
 
-    async def read_history(self, canary: Canary, room: Room) -> list[Any]:
+    async def read_history(self, canary: Canary, room: Room) -> HistoryAnswer:
         """Return the newest messages of a room. Raises DriverError."""
         description, history = self._description, self._description.history
         if history is None:
@@ -346,7 +347,7 @@ class Clients:
             return await read_messages(self.accounts, history, account, room, known)
         if history.each is None:
             async with self._any_session(canary, room, needs_sender=False) as session:
-                return await read_by_frame(session, history, room, known)
+                return await _read_over(session, history, room, known)
         # Such frames look like deliveries, so they need a session that shares nothing with those that are
         # read.
         attacher = replace(
@@ -362,9 +363,9 @@ class Clients:
         turn = self._lookup_turns.setdefault(key, trio.Lock())
         async with own_turn(turn), self._lookups.borrow(key, open_session, canary.is_balanced) as session:
             session.keeps_receipts = False
-            messages = await read_by_frame(session, history, room, known)
+            answer = await _read_over(session, history, room, known)
             session.on_event = None
-            return messages
+            return answer
 
     async def read_members(self, canary: Canary, room: Room) -> tuple[list[Any], Values]:
         """Return the members of a room, and the placeholders of the reader. Raises DriverError."""
@@ -387,7 +388,7 @@ class Clients:
         pages = self._description.old_messages.pages
         known = await self._known_values(canary, room)
         known |= {"page": page, "offset": page * (pages.limit or 0)}
-        return await read_messages(self.accounts, pages, canary, room, known)
+        return (await read_messages(self.accounts, pages, canary, room, known)).messages
 
     async def values_of(self, canary: Canary, room: Room) -> Values:
         """Return the placeholders of a canary in a room. Raises as `Accounts.values`."""
@@ -417,6 +418,16 @@ class Clients:
             if not self._sessions.get(canary.name):  # messages must go to the session that is read
                 self._remember(session)
             yield session
+
+
+async def _read_over(
+    session: CustomSession, history: DescribedHistory, room: Room, known: Values
+) -> HistoryAnswer:
+    connection = session.connection_to(room)
+    assert connection is not None
+    node, build = session.identity_of(connection)
+    with answered_by(node, build):
+        return HistoryAnswer(await read_by_frame(session, history, room, known), node, build)
 
 
 def _seems_refused(error: AttachError) -> bool:

@@ -235,7 +235,9 @@ class CustomDriver(CustomProbes):
                         found.add(heartbeat.id)
                     elif heartbeat.due_wall <= page.since_wall:
                         unknown.add(heartbeat.id)
-        return Found(frozenset(found), clean_name(asker.node) or UNKNOWN, frozenset(unknown))
+        nodes = {page.node for page in pages.values()}  # a load balancer may choose one for each room
+        node = nodes.pop() if len(nodes) == 1 else clean_name(asker.node) or UNKNOWN
+        return Found(frozenset(found), node, frozenset(unknown))
 
     def _reader(self, asker: Canary, heartbeat: Heartbeat) -> Canary:
         # Only the sender is certainly a part of a conversation that has a message to a person.
@@ -245,9 +247,10 @@ class CustomDriver(CustomProbes):
         raise LookImpossible("a described chat has no replay")
 
     async def _page(self, asker: Canary, room: Room) -> Page:
-        messages = await self._clients.read_history(asker, room)
+        answer = await self._clients.read_history(asker, room)
         assert self._description.history is not None
-        return page_of(messages, self._description.history, self._fleet, self._delays_s)
+        page = page_of(answer.messages, self._description.history, self._fleet, self._delays_s)
+        return replace(page, node=answer.node)
 
 
 class SearchingDriver(CustomDriver):

@@ -30,8 +30,10 @@ from canary.drivers.custom.steps.complaints import is_complaint
 from canary.drivers.custom.steps.sending import Submission, prepared
 from canary.drivers.custom.templates import Values, matches, placeholders
 from canary.drivers.lenient_json import pick
+from canary.drivers.node_names import named_build, named_node
 from canary.drivers.tags import recognise_text
-from canary.events import Canary, HeartbeatId
+from canary.drivers.text import clean_name
+from canary.events import UNKNOWN, Canary, HeartbeatId
 
 PAGE_MIN = 10
 """No chat limits a page to fewer messages.
@@ -63,11 +65,22 @@ class Page:
     heartbeats: Sequence[wire.Recognised]
     since_wall: float
     """A heartbeat that was due after this Unix time would be on the page if the chat had stored it."""
+    node: str = UNKNOWN
+    """The node that has answered."""
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryAnswer:
+    """The messages that a read has returned, and the names of the node that has answered it."""
+
+    messages: list[Any]
+    node: str
+    build: str
 
 
 async def read_messages(
     accounts: Accounts, history: DescribedHistory, asker: Canary, room: Room, known: Values | None = None
-) -> list[Any]:
+) -> HistoryAnswer:
     """Read the newest messages of a room, after a new login if the old one is refused. Raises LookFailed.
 
     `known` are the placeholders that the steps after the login have taken.
@@ -124,7 +137,7 @@ async def _login(accounts: Accounts, asker: Canary) -> Values:
 
 async def _ask(
     accounts: Accounts, history: DescribedHistory, asker: Canary, room: Room, login: Values
-) -> list[Any] | LookFailed:
+) -> HistoryAnswer | LookFailed:
     """Return the messages, or the error if an expired login can explain it. Raises any other LookFailed."""
     step, values = history.step, request_values(history, room, login)
     try:
@@ -132,9 +145,12 @@ async def _ask(
     except Redirected as redirect:
         return redirect
     document = accounts.read(asker, response, values)
+    node = named_node(accounts.node_from, response.headers, document) or clean_name(asker.node) or UNKNOWN
+    build = named_build(accounts.build_from, response.headers, document) or UNKNOWN
     if not response.is_success:
         text = accounts.failure_text(step, "failed", response, values)
         error = refused_lookup(response.status_code, text, step.remedy or REMEDY)
+        error.node, error.build = node, build
         if response.is_server_error or response.status_code in (408, 429):
             raise error
         return error
@@ -144,8 +160,10 @@ async def _ask(
     elif step.expect is not None and not matches(step.expect, document, values):
         problem = "got another answer"
     else:
-        return messages
-    return LookFailed(accounts.failure_text(step, problem, response, values), violation=True)
+        return HistoryAnswer(messages, node, build)
+    error = LookFailed(accounts.failure_text(step, problem, response, values), violation=True)
+    error.node, error.build = node, build
+    return error
 
 
 async def read_by_frame(

@@ -286,12 +286,13 @@ class CustomProbes:
         room = self._room_of(action.channel)
         try:
             with self._clients.without_secrets(), looking(user):
-                messages = await self._clients.read_history(user, room)
+                answer = await self._clients.read_history(user, room)
         except (LoginHeld, LoginExpired):
             raise
         except LookFailed as error:
             raise SendRefused(str(error)) from error
-        return _answered_now(user, _posts_in(messages, ChainMap(self._posts, self._edited_posts)))
+        found = _posts_in(answer.messages, ChainMap(self._posts, self._edited_posts))
+        return Performed(trio.current_time(), answer.node, answer.build, found=found)
 
     def _signals(self, user: Canary, rooms: Sequence[Room], event: Any, at: float) -> Iterator[Signal]:
         self._assistant.take_event(user, event, at)
@@ -360,5 +361,5 @@ def _performed(accepted: Accepted, action: Action, ref: str = "") -> Performed:
     return Performed(accepted.at, accepted.node, accepted.build, action.id, ref)
 
 
-def _answered_now(user: Canary, found: frozenset[str] = frozenset()) -> Performed:
-    return Performed(trio.current_time(), clean_name(user.node) or UNKNOWN, found=found)
+def _answered_now(user: Canary) -> Performed:
+    return Performed(trio.current_time(), clean_name(user.node) or UNKNOWN)

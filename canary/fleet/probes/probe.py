@@ -27,7 +27,7 @@ import trio
 from canary.drivers import AttachError, DriverError, OwnFault, SendRefused
 from canary.drivers.calls import CALL_S
 from canary.drivers.codes import code_of
-from canary.drivers.node_names import origin_of
+from canary.drivers.node_names import node_and_build_of
 from canary.drivers.probes import (
     Action,
     Notice,
@@ -245,7 +245,7 @@ class Probe:
             self.begin()
         self._is_answered = True
         now, reason = trio.current_time(), f"{preface}{error}"
-        node, build = origin_of(error)
+        node, build = node_and_build_of(error)
         if isinstance(error, SendRefused | AttachError | OwnFault):
             self.report(Refused(self.id, now, reason, code=code_of(error), node=node, build=build))
         else:  # the chat may have performed the action

@@ -329,14 +329,14 @@ class StepSender:
         except Redirected as redirect:  # it may lead to the login page
             raise _Suspicious(redirect, login) from None
         document = accounts.read(canary, response, values)
-        node, build = self._origin(session, step, values, response.headers, document)
+        node, build = self._node_and_build(session, step, values, response.headers, document)
         with _answered_by(node, build):
             self._require_accepted(step, values, login, response, document, node)
         self._refusing[canary.name, step.name].note_accepted(node)
         values = _with_taken(step, values, document, response.headers) | {"node": node, "build": build}
         return Accepted(at, node, build), values
 
-    def _origin(
+    def _node_and_build(
         self,
         session: CustomSession,
         step: DescribedStep,
