@@ -6,6 +6,7 @@
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -59,7 +60,7 @@ async def test_a_reload_fails_by_what_has_changed_and_not_by_an_outage(
         async def attach(self, canary):
             if canary.url[-1] in troubles:
                 raise troubles[canary.url[-1]] or await trio.sleep_forever()
-            yield
+            yield SimpleNamespace(node="n1")
 
     @asynccontextmanager
     async def open_chat(*_):

@@ -68,7 +68,10 @@ def shards(draw: st.DrawFn, name: str, regions: list[str], own: list[str]) -> tu
             seen = ", ".join(f"{far} = {toml(url)}" for far, url in entry.seen_from.items())
             lines += [f"{entry.name} = {{ url = {toml(entry.url)}, from = {{ {seen} }} }}"]
     options = {"api_key": "key", "team": "", "request_id_header": "optional"}
-    return lines, Shard(name, region, CAPABILITIES, options, Secret("s3cret"), channel, entries)
+    secret = Secret("s3cret")
+    return lines, Shard(
+        name, region, CAPABILITIES, options, secret, channel, entries, keep_heartbeats_s=86400
+    )
 
 
 @st.composite
