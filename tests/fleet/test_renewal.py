@@ -331,7 +331,7 @@ def test_a_replaced_session_that_breaks_excuses_no_loss_on_a_working_new_one(
     renewed_at, name = first_renewals[0]
 
     async def timeline(simulation: Simulation) -> None:
-        await trio.sleep_until(renewed_at - 0.9)
+        await trio.sleep_until(renewed_at - 1.0)  # a whole period, so that a heartbeat keeps the old one open
         for node in simulation.network.nodes.values():
             node.build = Build("local", local_fanout=True)
         await trio.sleep_until(renewed_at + 0.05)
@@ -351,7 +351,7 @@ def test_a_replaced_session_that_breaks_excuses_no_loss_on_a_working_new_one(
     def verdicts(from_s: float, until_s: float) -> set[Verdict]:
         return {one.verdict for one in lost if from_s < sent_after_s[one.heartbeat] < until_s}
 
-    assert verdicts(-0.9, OVERLAP_S) == {Verdict.DETACHED}
+    assert verdicts(-1.0, OVERLAP_S) == {Verdict.DETACHED}
     assert verdicts(OVERLAP_S, 2.5) == {verdict}
     assert bool(simulation.of(Detached)[0].covered) is is_new_alive
 
