@@ -1,5 +1,6 @@
 """Asks the assistant of a described chat, and removes the conversations that the questions make."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import uuid4
@@ -19,6 +20,9 @@ from canary.events import Canary
 
 CONVERSATIONS_MAX = 1000
 """So many conversations are remembered until they are removed, the newest ones."""
+
+CONNECT_S = 1.0
+"""A question waits this long at most for a connection that is opened before it."""
 
 REMOVALS_MAX = 6
 """How often the removal of a conversation is tried: after its reply, and then in each sweep."""
@@ -65,6 +69,7 @@ class Assistant:
         """Ask the question once. Raises as `Driver.send`."""
         described = self._description.reply
         assert described is not None
+        await self._connect_ahead(user, described.ask or self._description.send_steps)
         conversation = _Question(user, room, self._removal_steps(described))
         put_bounded(self._conversations, question_id, conversation, CONVERSATIONS_MAX)
         if described.in_answer:
@@ -79,6 +84,12 @@ class Assistant:
             raise
         reply.begin(values)
         return Performed(accepted.at, accepted.node, accepted.build, reply=reply)
+
+    async def _connect_ahead(self, user: Canary, steps: Sequence[DescribedStep]) -> None:
+        # A user's client has an open connection, so opening one is no part of the reply's time.
+        if steps[0].method:
+            accounts = self._clients.accounts
+            await accounts.connect_ahead(accounts.sender(user), steps[0], trio.current_time() + CONNECT_S)
 
     async def _run_send(
         self, described: DescribedReply, conversation: _Question, reply: SessionReply
