@@ -1,4 +1,4 @@
-"""One node of an ordinary chat: a login, a POST to send, a websocket to receive, and a history.
+"""One node of an ordinary chat: a login, a POST to send, a websocket to receive, a history, and an assistant.
 
 The nodes share messages through NATS, and store them in one SQLite file. `start.py` sets the environment
 variables, and `README.md` lists the faults.
@@ -20,6 +20,7 @@ import jwt
 import nats
 from nats.aio.msg import Msg
 from starlette.applications import Starlette
+from starlette.background import BackgroundTask
 from starlette.exceptions import HTTPException
 from starlette.requests import HTTPConnection, Request
 from starlette.responses import JSONResponse
@@ -85,7 +86,23 @@ async def send(request: Request) -> JSONResponse:
     row = store.execute("INSERT INTO messages (room, user, text) VALUES (?, ?, ?)", (room, user, text))
     message = {"id": row.lastrowid, "user": user, "text": text}
     await publish(room, {"type": "message", "message": message})
-    return answer(message, 201)
+    response = answer(message, 201)
+    if text.startswith("@assistant"):
+        response.background = BackgroundTask(reply, room, row.lastrowid)
+    return response
+
+
+async def reply(room: str, question: int | None) -> None:
+    """Send the assistant's one reply, word by word."""
+    words = ("Something went wrong." if has_fault("errs") else "The capital of France is Paris.").split()
+    await asyncio.sleep(4 if has_fault("dawdles") else 0.3)
+    for number, word in enumerate(words):
+        if has_fault("stops") and number == 3:
+            return
+        if not (has_fault("skips") and number == 2):
+            await publish(room, {"type": "delta", "reply_to": question, "seq": number, "delta": f"{word} "})
+        await asyncio.sleep(0.1)
+    await publish(room, {"type": "done", "reply_to": question, "chunks": len(words)})
 
 
 async def history(request: Request) -> JSONResponse:

@@ -10,6 +10,7 @@ import pytest
 from tests.servers.custom.open_webui import ACCOUNT, OpenWebUiWithModel
 from tests.servers.fleet import FULL, Fleet, fleet_on, rules
 from tests.support.model import Model, serving_model
+from tests.support.proving import wait_until
 
 pytestmark = [
     pytest.mark.servers,
@@ -60,12 +61,18 @@ def test_a_healthy_chat_is_silent_for_half_an_hour_and_keeps_no_conversation(cha
 @pytest.mark.parametrize("fault", ["ends", "breaks", "hangs"])
 def test_a_model_that_stops_midway_pages(model, fleet, fault):
     model.fault = fault
-    assert fleet.wait("incident", within_s=3 * PERIOD_S)["incident"]["function"] == "reply"
+    page = fleet.wait("incident", within_s=3 * PERIOD_S)
+    print(f"\n{fault}: page after {fleet.after_s(page):.0f} s: {page['incident']['reason']}")
+    assert page["incident"]["function"] == "reply"
 
 
-def test_a_replica_without_redis_pages_with_its_name(chat, fleet):
+def test_a_replica_without_redis_pages(chat, fleet):
+    wait_until(lambda: len(fleet.events("closed")) >= 6, 3 * PERIOD_S)
+    fleet.begin()
     chat.cut("n2")
     try:
-        fleet.wait("incident", lambda event: "n2" in str(rules(event["incident"])), 3 * PERIOD_S)
+        page = fleet.wait("incident", within_s=3 * PERIOD_S)
+        print(f"\nn2 cut from Redis: page after {fleet.after_s(page):.0f} s")
+        assert rules(page["incident"]) == [[["same_node", "no"]]]  # of two nodes, either may be the cause
     finally:
         chat.heal("n2")
