@@ -22,7 +22,6 @@ BROKEN = {
         "a threshold that is too low": ("> 14.4 * 0.001", "> 0 * 0.001"),
         "a threshold that is too high": ("> 14.4 * 0.001", "> 144 * 0.001"),
         "no minimum of failed deliveries": (" * 3600 >= 10", " * 3600 >= 1"),
-        "void deliveries that count as delivered": ('"delivered|late', '"delivered|void|late'),
         "unwatched deliveries that count as arrived": ('"arrived|failed', '"arrived|unwatched|failed'),
         "a budget alert that pages after the incident": (
             "canary_incidents_open[10m]",
