@@ -2,11 +2,13 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from typing import Any
 
+import httpx
 import trio
 
 from canary import wire
@@ -24,14 +26,15 @@ from canary.drivers.custom.accounts import Accounts, with_uuid
 from canary.drivers.custom.awaited import Awaited
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedHistory, DescribedStep
-from canary.drivers.custom.framings.framing import Meaning
+from canary.drivers.custom.framings.framing import OBJECTS, Meaning
+from canary.drivers.custom.quoting import has_form_of_error
 from canary.drivers.custom.session import CustomSession
 from canary.drivers.custom.steps.complaints import is_complaint
 from canary.drivers.custom.steps.sending import Submission, prepared
 from canary.drivers.custom.templates import Values, matches, placeholders
-from canary.drivers.lenient_json import pick
+from canary.drivers.lenient_json import pick, read_with
 from canary.drivers.node_names import named_build, named_node
-from canary.drivers.tags import recognise_text
+from canary.drivers.tags import recognise_text, tagged_strings
 from canary.drivers.text import clean_name
 from canary.events import UNKNOWN, Canary, HeartbeatId
 
@@ -43,6 +46,9 @@ A longer page that is not full may have been cut by a limit of the chat's own.
 
 LIKE_AN_ID = re.compile(r"\d|.{16}")
 """A key with a digit, or a long one."""
+
+LINES_TYPE = re.compile(r"ndjson|jsonl|json-?lines")
+"""The content types of JSON Lines."""
 
 FRAMES_MAX = 2000
 """The most frames of a history that has one for each message: twice the highest `limit`."""
@@ -154,7 +160,7 @@ async def _ask(
         if response.is_server_error or response.status_code in (408, 429):
             raise error
         return error
-    messages = list_in(document, history)
+    messages = list_in(with_json_lines(document, response) if history.list == "." else document, history)
     if messages is None:
         problem = f"got no list at `{history.list}`"
     elif step.expect is not None and not matches(step.expect, document, values):
@@ -226,6 +232,26 @@ async def _wait_for_rest(session: CustomSession, frames: list[Any], announced: i
 def _require_values(step: DescribedStep, values: Values) -> None:
     if missing := {*step.placeholders, *placeholders(step.expect)} - {*values, "traceparent"}:
         raise LookImpossible(f"step `{step.name}` needs `{{{min(missing)}}}`, which no step has taken yet")
+
+
+def with_json_lines(document: Any, response: httpx.Response) -> Any:
+    """Return the list of an answer that has a JSON object in each line. For any other, return `document`."""
+    if _is_one_message(document):
+        return [document]
+    is_declared = LINES_TYPE.search(response.headers.get("content-type", "")) is not None
+    if is_declared or (isinstance(document, str) and document.startswith("{")):
+        with suppress(ValueError, RecursionError):
+            lines = read_with(OBJECTS.decode_lines, response.content)
+            if not any(map(has_form_of_error, lines)):
+                return lines
+    return document
+
+
+def _is_one_message(document: Any) -> bool:
+    # One line of JSON Lines looks like any object. A heartbeat in its fields shows that it is a message.
+    if not isinstance(document, dict) or any(isinstance(part, dict | list) for part in document.values()):
+        return False
+    return any(tagged_strings(document))
 
 
 def list_in(document: Any, history: DescribedHistory) -> list[Any] | None:

@@ -7,7 +7,7 @@ import httpx
 import pytest
 import trio
 
-from canary.drivers import SendUnanswered
+from canary.drivers import LookFailed, SendUnanswered
 from canary.drivers.custom import open_driver
 from tests.drivers.custom.chats import ONE, ChatServer, described
 
@@ -56,3 +56,26 @@ async def test_old_heartbeats_that_were_stored_late_do_not_prove_the_loss_of_a_n
             chat.stored.pop()
         found = await driver.stored(ONE, [newer])
     assert (found.ids, found.unknown) == (set(), {newer.id} if have_hung else set())
+
+
+@pytest.mark.parametrize("content_type", ["application/x-ndjson", "text/plain"])
+@pytest.mark.parametrize("count", [1, 3])
+async def test_a_history_may_be_json_lines(odd, beat, content_type, count, autojump_clock):
+    chat, config = Chat(), described(DESCRIPTION.replace('list = "messages", ', ""))
+
+    async def rest(request):
+        if request.url.path != "/history":
+            return await chat.rest(request)
+        lines = "".join(f"{json.dumps(message)}\n" for message in chat.stored)
+        return httpx.Response(200, content=lines, headers={"Content-Type": content_type})
+
+    odd.websocket, odd.rest = chat.serve, rest
+    async with open_driver(config.shards[0], config.fleet, 1.0, odd) as driver, driver.attach(ONE):
+        *sent, unsent = (beat(ONE, seq, odd.wall()) for seq in range(count + 1))
+        for heartbeat in sent:
+            await driver.send(ONE, heartbeat)
+        found = await driver.stored(ONE, [*sent, unsent])
+        assert (found.ids, found.unknown) == ({heartbeat.id for heartbeat in sent}, set())
+        chat.stored = [{"error": "the database is down"}]
+        with pytest.raises(LookFailed):
+            await driver.stored(ONE, sent)
