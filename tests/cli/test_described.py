@@ -104,6 +104,21 @@ async def test_a_mistake_in_a_description_names_the_step(nursery, autojump_clock
     assert "how the nodes pass" not in text
 
 
+async def test_a_node_that_alone_delivers_nothing_is_no_mistake_in_the_description(nursery, autojump_clock):
+    class Deaf(PhoenixServer):
+        def publish(self, sender, topic, event, payload):
+            return bus.publish(sender, topic, event, payload)
+
+    bus = PhoenixServer()
+    text = await checked(nursery, bus, at={"127.0.0.3": Deaf()})
+    assert ("Next: take n3 out" in text, "description" in text) == (True, False), text
+
+
+async def test_a_history_that_cannot_be_read_is_named_as_a_step(nursery, autojump_clock):
+    text = await checked(nursery, PhoenixServer(), f'{PHOENIX}history = {{ get = "/log", list = "rows" }}')
+    assert "compare `history`" in " ".join(text.split()), text
+
+
 async def test_a_node_that_refuses_the_login_is_not_blamed_on_the_bus(nursery, autojump_clock):
     locked = PhoenixServer()
     locked.token = "another"

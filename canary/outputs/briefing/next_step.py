@@ -111,9 +111,9 @@ STEPS = (
     ),
     _error_step(ErrorClass.RATE_LIMIT, Remedy.CHECK_RATE_LIMIT),
     Step(
-        "`canary check` finds a failure that a mistake in the chat's description can cause",
+        "`canary check` names no node, and a mistake in the chat's description can cause the failure",
         Remedy.CHECK_DESCRIPTION,
-        names=lambda findings: findings.doubted_steps or None,
+        names=conditions.doubted_steps,
     ),
     Step("logins are refused, and not only by some nodes", Remedy.CHECK_LOGIN, conditions.refuses_logins),
     _error_step(ErrorClass.SCRIPT, Remedy.CHECK_SCRIPT),

@@ -98,6 +98,13 @@ def reached_nodes(findings: Findings) -> Names:
     return [node for node in findings.place.nodes if node not in findings.unreached] or None
 
 
+def doubted_steps(findings: Findings) -> Names:
+    # A mistake in a description affects all nodes alike, so a node that fails alone refutes the doubt.
+    place = findings.place
+    is_located = place.cut_off_node or (place.nodes and place.others_work)
+    return None if is_located else findings.doubted_steps or None
+
+
 def nodes_to_take_out(findings: Findings) -> Names:
     """Return the faulty nodes if they are certain, still get clients, and others can serve these instead."""
     place = findings.place

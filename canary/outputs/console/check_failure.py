@@ -73,6 +73,6 @@ def _doubted_steps(result: SpotCheckResult, kind: Kind, shards: Iterable[Shard])
         return ()
     if ACTIVITIES[kind] in (Activity.CONNECT, Activity.SEND):
         return ("the step that has failed",)
-    if kind is Kind.LOST and result.failed_deliveries is None:
+    if kind is Kind.UNREADABLE or (kind is Kind.LOST and result.failed_deliveries is None):
         return ("`history`",)
     return DOUBTED_STEPS[heartbeat_reach(result, shard)] if kind in (Kind.UNDELIVERED, Kind.LOST) else ()
