@@ -361,6 +361,8 @@ class Capabilities:
     """The header that is read without `build_from`."""
     browser_keys: tuple[str, ...] = ()
     """Those of the shard's keys `origin`, `compression` and `quiet` that the driver follows."""
+    accounts_max: int = 0
+    """The number of accounts that all test clients of a shard share. 0: each has its own."""
     has_one_account: bool = False
     """True if all canaries of the shard log in as the same user. `of_shard` sets it."""
 

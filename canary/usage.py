@@ -55,7 +55,11 @@ def usage_of(plans: Sequence[Plan]) -> list[Usage]:
     for plan in plans:
         for load in plan.loads:
             parts.setdefault(load.shard, []).append(_usage(plan, load))
-    return [total_usage(shard, of_shard) for shard, of_shard in parts.items()]
+    totals = []
+    for shard, of_shard in parts.items():
+        total, accounts_max = total_usage(shard, of_shard), plans[0].config.shard(shard).driver.accounts_max
+        totals.append(replace(total, users=min(total.users, accounts_max)) if accounts_max else total)
+    return totals
 
 
 def total_usage(shard: str, parts: Sequence[Usage]) -> Usage:

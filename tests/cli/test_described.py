@@ -22,6 +22,7 @@ from canary.drivers.net.pinning import PIN
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import make_plan, spot_check
+from canary.usage import usage_of
 from tests.cli.servers import in_thread
 from tests.drivers.conftest import OddNetwork, websocket_that_says
 from tests.drivers.custom.chats import HEAD, PHOENIX, SECRET, PhoenixServer, described
@@ -135,6 +136,15 @@ async def test_a_changed_text_is_shown_as_sent_and_as_received(nursery, autojump
 
     text = await checked(nursery, Shouting())
     assert re.match('FAILING.*altered.*sent "heartbeat.*received "HEARTBEAT', text, re.DOTALL), text
+
+
+def test_listed_accounts_have_the_secret_of_the_shard_and_bound_the_count_of_accounts():
+    config = described(
+        f'{PHOENIX}accounts = [{{ user = "ann" }}, {{ user = "bob", secret_env = "B" }}]', B="b"
+    )
+    secrets = config.shards[0].driver.description.accounts
+    assert {user: secret.reveal() for user, secret in secrets.items()} == {"ann": SECRET, "bob": "b"}
+    assert [usage.users for usage in usage_of([make_plan(config, Random(1))])] == [2]
 
 
 def test_a_shard_names_its_region_only_if_there_are_several():

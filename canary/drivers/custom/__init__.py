@@ -37,7 +37,7 @@ import trio
 from canary.capabilities import Acceptance, Capabilities, Repeat
 from canary.config import Shard
 from canary.config.table import Table
-from canary.drivers.custom.account_names import account_names, has_one_account
+from canary.drivers.custom.account_names import account_names, accounts_max, has_one_account
 from canary.drivers.custom.description import Description
 from canary.drivers.custom.driver import CustomDriver, SearchingDriver
 from canary.drivers.custom.guide import GUIDE
@@ -52,6 +52,7 @@ from canary.events import Oracle, Topology
 def described(table: Table, driver: Capabilities) -> Capabilities:
     """Return `driver` with what follows from the description in a shard's table."""
     description, uses_secret = read_description(table)
+    is_one_account = has_one_account(description, uses_secret, table.has("token_command"))
     has_store = description.history is not None
     # An outsider is a user that does not subscribe. That shows a leak only if subscribing is what admits a
     # user.
@@ -96,7 +97,8 @@ def described(table: Table, driver: Capabilities) -> Capabilities:
         compares_text=description.verbatim and not description.receive_id,
         not_judged=tuple(text for applies, text in limits if applies),
         description=description,
-        has_one_account=has_one_account(description, uses_secret, table.has("token_command")),
+        has_one_account=is_one_account,
+        accounts_max=accounts_max(description, is_one_account),
         functions=functions_of(description),
         gaps=gaps_of(description),
         login_gap=login_gap(description),

@@ -31,6 +31,11 @@ def has_one_account(description: Description, uses_secret: bool, has_token_comma
     return uses_secret
 
 
+def accounts_max(description: Description, is_one_account: bool) -> int:
+    """Implement `Capabilities.accounts_max`."""
+    return len(description.accounts) or int(is_one_account)
+
+
 def _names_user(description: Description) -> bool:
     logins = (*description.register, *description.login, *description.connect.hello)
     steps = (*logins, *description.subscribe, *description.send_steps)

@@ -174,7 +174,7 @@ def test_an_example_is_a_complete_file(path):
     [
         ('preset = "sse"', "send.frame"),
         ('connect.query.a = "{base64:{user}"', "connect.query.a"),
-        ('accounts = [{ user = "a" }]', "accounts.secret"),
+        ('accounts = [{ user = "a", secret = "s" }]', "accounts.secret"),
         ('accounts = [{ user = "a", secret_env = "SECRET" }]\nuser = "b"', "user"),
         ('register.frame = "new"', "register.expect"),
         ('history.frame = "old"', "history.frame"),

@@ -10,13 +10,17 @@ from canary.drivers.custom.description import (
 )
 from canary.drivers.custom.reading.step import StepReader, tables_at
 
+SECRET_KEYS = ("secret", "secret_env", "secret_file")
+
 
 def read_accounts(shard: Table) -> dict[str, Secret]:
+    """Return the secret of each listed account: its own, or else the shard's."""
     accounts: dict[str, Secret] = {}
     for table in tables_at(shard, "accounts"):
         if (user := table.text("user")) in accounts:
             table.problem("user", "is listed twice")
-        accounts[user] = table.secret("secret")
+        has_shards_secret = shard.any_of(*SECRET_KEYS) and not table.any_of(*SECRET_KEYS)
+        accounts[user] = shard.secret("secret") if has_shards_secret else table.secret("secret")
         table.close()
     if shard.values.get("accounts") == []:
         shard.problem("accounts", "is empty")
