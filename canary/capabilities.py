@@ -146,6 +146,12 @@ class DraftKey:
     """The comment above the key."""
     is_used: bool = True
     """False: the key is written as a comment."""
+    is_guess: bool = False
+    """True if the operator was not asked for it, so that a trial may replace it."""
+
+
+Ask = Callable[[str, str, tuple[str, ...]], str]
+"""Gets a question, its usual answer and the valid answers (empty: any), and returns the operator's answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,10 +160,12 @@ class Draft:
 
     keys: Sequence[DraftKey]
     needs_secret: bool
-
-
-Ask = Callable[[str, str, tuple[str, ...]], str]
-"""Gets a question, its usual answer and the valid answers (empty: any), and returns the operator's answer."""
+    ask: Ask | None = field(default=None, compare=False)
+    """Asks for what a trial cannot find."""
+    nodes: frozenset[str] = frozenset()
+    """Those that a trial has met behind one address."""
+    gaps: Sequence[str] = ()
+    """What a trial has found missing, and no key can add. Each is a clause with its remedy."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -199,7 +199,6 @@ def test_the_answers_become_the_description():
     answers = {
         "its login": "/session",
         "has the user": "e-mail address",
-        "has the token": "data.jwt",
         "post a message": 'say "${IT}"',
     }
 
@@ -213,7 +212,7 @@ def test_the_answers_become_the_description():
     assert shard["login"] == {
         "post": "/session",
         "json": {"e-mail address": "{user}", "password": "{secret}"},
-        "take": {"token": "data.jwt"},
+        "take": {"token": "token"},
     }
     assert shard["connect"] == {"path": "/socket.io/", "auth": {"token": "{token}"}, "quiet": True}
     assert shard["send"] == {"frame": ['say "$${IT}"', {"room": "{room}", "text": "{text}"}]}
@@ -292,14 +291,16 @@ def test_without_a_terminal_init_writes_the_template_of_the_recognised_preset(se
 def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(served, tmp_path, topic):
     server, url = served
     server.token = None
-    usual = ["websocket", "login, or none", "Topic", "post a message", "the text", "Existing room", "newest"]
+    usual = ["websocket", "its login", "Topic", "post a message", "the text"]
     answers = [
         ("[custom]", ""),
         *((question, "no:{room}" if question == "Topic" else "") for question in usual),
+        ("Existing room", ""),
         ("Write it anyway", "n"),
         ("Try again?", ""),
         ("to change?", "description"),
         *((question, topic if question == "Topic" else "") for question in usual),
+        ("newest" if topic == "room:{room}" else "Existing room", ""),
     ]
     with terminal("init", url, "--functions", "text", "--config", tmp_path / "c.toml") as shown:
         read = 0

@@ -37,5 +37,10 @@ def test_only_what_is_certain_becomes_a_key(headers, cookies, keys, capsys):
 
 
 def test_a_chat_whose_sessions_report_their_nodes_is_not_declared_unnamed(capsys):
-    assert node_lines(SHARD, ObservedAnswers(), offline=True, has_names=True) == []
+    assert node_lines(SHARD, ObservedAnswers(), offline=True, nodes={"a"}) == []
     assert "`min_nodes = 1`" in " ".join(capsys.readouterr().err.split())
+
+
+def test_the_nodes_that_a_trial_has_met_are_not_asked_for():
+    lines = node_lines(SHARD, ObservedAnswers(), offline=True, nodes={"a", "b", "c"})
+    assert tomllib.loads("\n".join(lines)) == {"min_nodes": 3}

@@ -52,16 +52,18 @@ def try_descriptions(plan: Plan, path: Path, regions: tuple[str, ...]) -> bool:
     text, is_complete = read_config_text(path).removeprefix("\ufeff"), True
     for shard in described:
         say(f"Trying the description of {shard.name} ...")
-        keys = _missing_keys(shard, text, path.parent, regions)
-        is_complete = is_complete and not keys
-        click.echo(
-            "\n".join(lines_to_add(text, shard.name, keys))
-            or f"The description of {shard.name} lacks nothing."
-        )
+        draft = _tried(shard, text, path.parent, regions)
+        lines = list(lines_to_add(text, shard.name, draft.keys))
+        lines += [f"# On {shard.name}, {gap}." for gap in draft.gaps]
+        is_accepted = shard.unnamed_nodes and not draft.nodes
+        is_complete = is_complete and not draft.keys and (is_accepted or not draft.gaps)
+        click.echo("\n".join(lines) or f"The description of {shard.name} lacks nothing.")
     return is_complete
 
 
-def _missing_keys(shard: Shard, text: str, folder: Path, regions: tuple[str, ...]) -> Sequence[DraftKey]:
+def _tried(shard: Shard, text: str, folder: Path, regions: tuple[str, ...]) -> Draft:
+    """Return a draft with the keys that the shard lacks."""
+
     def read(draft: Draft) -> tuple[Shard, Sequence[Canary]]:
         changed = with_keys(text, shard.name, draft.keys)
         config = parse(changed, os.environ, file_reader(folder), Drivers(), False, str(folder.absolute()))
@@ -71,7 +73,7 @@ def _missing_keys(shard: Shard, text: str, folder: Path, regions: tuple[str, ...
     guide, nothing = shard.driver.guide, Draft([], needs_secret=False)
     assert guide is not None
     assert guide.complete is not None
-    return trio.run(guide.complete, nothing, read, Sockets(shard=shard), lambda found: say(f"  {found}")).keys
+    return trio.run(guide.complete, nothing, read, Sockets(shard=shard), lambda found: say(f"  {found}"))
 
 
 def with_keys(text: str, shard: str, keys: Sequence[DraftKey]) -> str:
@@ -99,7 +101,11 @@ def lines_to_add(text: str, shard: str, keys: Sequence[DraftKey]) -> Iterator[st
         table, _, name = key.name.rpartition(".")
         number = numbers.get(f"shards.{shard}.{table}")
         line = lines[number - 1].strip() if number else ""
-        if isinstance(_value_at(tomllib.loads(text)["shards"][shard], table), list):
+        own_number = numbers.get(f"shards.{shard}.{key.name}")
+        written = lines[own_number - 1].partition("=")[0].strip() if own_number else ""
+        if written.rpartition(".")[2] == name:
+            place, name = f"in place of line {own_number}", written
+        elif isinstance(_value_at(tomllib.loads(text)["shards"][shard], table), list):
             place = f"in the last step of `{table}`"
         elif line.startswith("["):
             place = f"below [shards.{shard}.{table}]"

@@ -109,7 +109,8 @@ def init(
     choice = _chosen(config, path, functions, may_try=not offline and not _is_template(chat))
     lines = [*_heartbeat_lines(config.shards[0]), *choice.lines()]
     lines += _browser_lines(chat, path.parent, offline)
-    lines += node_lines(config.shards[0], answers, offline, has_names=bool(nodes - {UNKNOWN}))
+    nodes |= chat.draft.nodes if chat.draft else set()
+    lines += node_lines(config.shards[0], answers, offline, nodes - {UNKNOWN})
     chat = replace(chat, collector=otlp or ask_for_collector(offline))
     chat = ask_for_destination(chat, path)
     text = fitted_text(chat, lines, path.parent, calls)
@@ -237,7 +238,8 @@ def _completed(chat: Chat, folder: Path) -> tuple[Chat, UnfinishedDraft | None]:
     """
 
     def read(draft: Draft) -> tuple[Shard, Sequence[Canary]]:
-        plan = _check_plan(replace(chat, draft=draft), folder)
+        config = parse_chat(chat, configuration_text(replace(chat, draft=draft)), folder)
+        plan = make_plan(spot_check(config), Random())
         return plan.config.shards[0], plan.canaries
 
     guide = capabilities(chat.driver).guide

@@ -1,7 +1,7 @@
 """Writes the keys of `canary init` for the nodes behind one address: their names, and their number."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import trio
 
@@ -35,10 +35,12 @@ MANUAL = "docs/howto/one-address.md"
 QUESTION = "How many nodes are behind this address, at least? (Enter if you do not know)"
 
 
-def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool, has_names: bool = False) -> list[str]:
+def node_lines(
+    shard: Shard, answers: ObservedAnswers, offline: bool, nodes: Collection[str] = ()
+) -> list[str]:
     """Return lines for the shard's table, and print what they rest on. Asks only on a terminal.
 
-    `answers` are those of the test connection. `has_names` is True if its sessions have reported their nodes.
+    `answers` are those of the test connection. `nodes` are those that its sessions have reported.
     """
     entry = shard.entries[0]
     if entry.node or shard.address_per_node:
@@ -52,7 +54,7 @@ def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool, has_names:
             "# Remove this line if the addresses of the name in `url` are those of a load balancer.",
             "address_per_node = true",
         ]
-    lines = list(_cookie_lines(answers))
+    lines, has_names = list(_cookie_lines(answers)), bool(nodes)
     if shard.node_from is None:
         place, is_certain = _place_of_names(answers)
         if is_certain:
@@ -60,6 +62,10 @@ def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool, has_names:
         elif not has_names:
             lines.append(f"# node_from = {toml_value(place)}  # lets alerts name a node; see {MANUAL}")
         has_names |= is_certain
+    if len(nodes) > 1 and not shard.min_nodes:
+        count = min(len(nodes), NODES_MAX)
+        say(f"{count} nodes have answered. Lower `min_nodes` if the chat may normally have fewer.")
+        return [*lines, _minimum_line(count)]
     return [*lines, *_declaration_lines(shard, has_names or shard.node_from is not None)]
 
 
@@ -92,13 +98,17 @@ def _place_of_names(answers: ObservedAnswers) -> tuple[str, bool]:
     return "header:X-Node", False
 
 
+def _minimum_line(count: int) -> str:
+    return f"min_nodes = {count}  # canary reports if its test clients reach fewer nodes"
+
+
 def _declaration_lines(shard: Shard, has_names: bool) -> Iterator[str]:
     """Yield the keys that state what is behind the address. Only the operator can declare a single node."""
     if shard.min_nodes or shard.unnamed_nodes:  # given with `--set`
         return
     count = ask_number(QUESTION, NODES_MAX) if sys.stdin.isatty() else 0
     if count:
-        yield f"min_nodes = {count}  # canary reports if its test clients reach fewer nodes"
+        yield _minimum_line(count)
     if count == 1 or (count and has_names):
         return
     if has_names:

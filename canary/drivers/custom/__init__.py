@@ -2,6 +2,7 @@
 
     reading/         tables of `regions.toml` -> `description.py`
     framings/        what each realtime library adds around the application's messages
+    transcript.py    keeps what the chat answers during a trial
     accounts.py      the login, and other HTTP steps
     logouts.py       ends the logins that are no longer used
     attaching.py     opens a `session.py`, which has one or more `connections.py`

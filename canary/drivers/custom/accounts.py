@@ -31,6 +31,7 @@ from canary.drivers.custom.templates import (
     matches,
     placeholders,
 )
+from canary.drivers.custom.transcript import note_response
 from canary.drivers.custom.web.calls import PageCalls
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
 from canary.drivers.net.stopwatch import login_wait
@@ -133,6 +134,12 @@ class Accounts:
         self._login_has_password = bool(password_steps)
         self._login_shows_refusal = any(map(_shows_refusal, password_steps))
         self._connect_has_password = not self.can_expire and connects_with_secret(description)
+
+    def continue_logins_of(self, earlier: "Accounts") -> None:
+        """Use the logins that were made by an earlier form of the description, if they are still valid."""
+        if earlier._description.login == self._description.login and earlier._description.logout is None:
+            self._logins = earlier._logins
+            self.calls.share_cookies_with(earlier.calls)
 
     def user(self, canary: Canary) -> str:
         return self._users.name(canary.name)
@@ -425,6 +432,7 @@ class Accounts:
     def read(self, canary: Canary, response: httpx.Response, values: Values) -> Any:
         """Return the body of an answer as a JSON document, or as text."""
         log(canary.name, "<", _answer_text(response), values, self._description.private)
+        note_response(response)
         return from_json_or_text(response.content)
 
     def failure_text(

@@ -39,6 +39,7 @@ from canary.drivers.custom.steps.complaints import is_refusal
 from canary.drivers.custom.steps.deliveries import StepDeliveries
 from canary.drivers.custom.steps.rooms import CreatedRooms
 from canary.drivers.custom.templates import Values, fill, fill_texts
+from canary.drivers.custom.transcript import new_transcript
 from canary.drivers.custom.web.connecting import Connector
 from canary.drivers.custom.web.polling import Polling
 from canary.drivers.custom.web.stream_session import EventStreamSession
@@ -212,6 +213,7 @@ class Attacher:
         connection = Connection(transport, framing, rooms, receives, canary, room_values=room_values)
         connection.node_from, connection.build_from = self.accounts.node_from, self.accounts.build_from
         connection.note_answer(answered)
+        connection.transcript = new_transcript(answered)
         return connection
 
     async def _greet(self, session: CustomSession) -> None:

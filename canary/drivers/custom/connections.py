@@ -16,6 +16,7 @@ from canary.config.records import NodeFrom
 from canary.drivers.custom.event_stream import EventStream
 from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.custom.quoting import Heard
+from canary.drivers.custom.transcript import Transcript
 from canary.drivers.custom.web.polling import Polling
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.node_names import GREETING_FRAMES, NO_HEADERS, named_build, named_node
@@ -50,6 +51,8 @@ class Connection:
 
     The framing knows only the earlier one.
     """
+    transcript: Transcript | None = None
+    """Only in a trial."""
     node_from: NodeFrom | None = None
     build_from: NodeFrom | None = None
     node: str = ""

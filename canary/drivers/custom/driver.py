@@ -25,7 +25,7 @@ from canary.drivers import (
 )
 from canary.drivers.channels import by_channel, channel_of
 from canary.drivers.custom.access import try_access
-from canary.drivers.custom.accounts import SubscriptionRefused
+from canary.drivers.custom.accounts import Accounts, SubscriptionRefused
 from canary.drivers.custom.attaching import StepUnanswered
 from canary.drivers.custom.clients import Clients
 from canary.drivers.custom.connections import Room
@@ -75,6 +75,10 @@ class CustomDriver(CustomProbes):
         self._removal = Removal(
             self._description, self._clients, fleet, period_s, shard.keep_heartbeats_s or 0.0
         )
+
+    @property
+    def accounts(self) -> Accounts:
+        return self._accounts
 
     @property
     def overlap(self) -> bool | None:

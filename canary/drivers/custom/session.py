@@ -212,6 +212,8 @@ class CustomSession(LiveSession):
     def awaiting(self, awaited: Awaited) -> Iterator[Awaited]:
         """Look for an answer during a `with` block."""
         self._awaited.append(awaited)
+        if awaited.connection.transcript is not None:
+            awaited.connection.transcript.values = awaited.values
         try:
             if awaited.step.frame is None and awaited.step.is_answered_by_event:
                 self._answer_with_early_event(awaited)
@@ -279,7 +281,8 @@ class CustomSession(LiveSession):
         framing = connection.framing
         connection.silent_checks = 0
         log(self.canary.name, "<", data, framing.values, self._description.private)
-        if self.on_event is None and (seen := self._recent.find(data)) is not None:
+        needs_content = self.on_event is not None or connection.transcript is not None
+        if not needs_content and (seen := self._recent.find(data)) is not None:
             self._deliver(connection, seen, arrival)
             return
         parts = self._parts(connection, data)
@@ -306,6 +309,8 @@ class CustomSession(LiveSession):
     def _handle_part(
         self, connection: Connection, part: IncomingPart, arrival: Arrival
     ) -> list[wire.Recognised]:
+        if connection.transcript is not None:
+            connection.transcript.add(part)
         match part.meaning:
             case Meaning.EVENT:
                 return self._handle_event(connection, part.content, arrival)

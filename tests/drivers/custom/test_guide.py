@@ -1,6 +1,5 @@
 """What `canary init` asks for, and what it finds out by itself."""
 
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -9,18 +8,17 @@ from websockets.frames import CloseCode
 
 from canary.capabilities import Draft, DraftKey
 from canary.cli.actions.description_trial import lines_to_add, with_keys
-from canary.cli.chat import Chat, configuration_text, parse_chat
-from canary.config import Secret, parse
+from canary.config import parse
 from canary.drivers import DriverError
 from canary.drivers.custom.guide import describe, recognise
 from canary.drivers.custom.guide.trial import complete
 from canary.drivers.plugins import Drivers
-from canary.plan import make_plan, spot_check
+from canary.plan import make_plan
 from tests.drivers.conftest import OddNetwork
 from tests.drivers.custom.chats import HEAD, ONE, PHOENIX, ChatServer, PhoenixServer, driver_for
+from tests.drivers.custom.drafts import URL, read, used
 
-URL = "http://127.0.0.1:1"
-JOIN, SEND, PATH = "to join a room;", "to post a message;", "Path of the websocket"
+JOIN, SEND, PATH = "to join a room", "to post a message", "Path of the websocket"
 
 
 def drafted(preset, answers):
@@ -33,22 +31,12 @@ def drafted(preset, answers):
     return describe({"preset": preset}, ask)
 
 
-def read(draft):
-    chat = Chat((URL,), "custom", secret_file="typed", secret=Secret("sesame"), draft=draft)
-    plan = make_plan(spot_check(parse_chat(chat, configuration_text(chat), Path())), Random(1))
-    return plan.config.shards[0], plan.canaries
-
-
-def used(draft):
-    return {key.name: key.value for key in draft.keys if key.is_used}
-
-
 @pytest.mark.parametrize(
     ("preset", "answers", "keys"),
     [
         (
             "socket.io",
-            {"before it joins": '42["name","{user}"]', JOIN: "none", SEND: '4217["say","{text}"]'},
+            {JOIN: '42["name","{user}"] then none', SEND: '4217["say","{text}"]'},
             {
                 "connect.hello.frame": ["name", "{user}"],
                 "subscribe.frame": None,
@@ -94,7 +82,13 @@ def used(draft):
         ),
         (
             "json",
-            {PATH: "/ws?me={id}", "its login": "/in", "a new user": "/up", "has {id}": "user.id"},
+            {
+                PATH: "/ws?me={id}",
+                "its login": "/in",
+                "User name": "{canary}",
+                "a new user": "/up",
+                "has {id}": "user.id",
+            },
             {"register.post": "/up", "user": None, "login.take": {"token": "token", "id": "user.id"}},
         ),
     ],

@@ -4,6 +4,11 @@ recognition.py   the preset, from the server's greeting
 questions.py     what the operator sees in a browser: paths, names and frames
 answers.py       reads a frame or a request that the operator has copied
 trial.py         what the operator cannot know, by trying it
+tokens.py        its parts: the token of a login, and how a connection passes it
+confirmations.py the frames that confirm a join or a send
+history.py       the request that lists the newest messages
+origins.py       what names the node and the build
+testbed.py       the sessions and heartbeats of these parts
 browser_keys.py  what would test more, by trying it
 """
 

@@ -18,7 +18,7 @@ from canary.drivers import DriverError, OwnFault, SenderRefused
 from canary.drivers.custom.clients import LEAVING_S
 from canary.drivers.custom.description import POLLING, WEBSOCKET, Description
 from canary.drivers.custom.driver import CustomDriver
-from canary.drivers.custom.guide.trial import FLEET, PAUSE_S
+from canary.drivers.custom.guide.testbed import FLEET, PAUSE_S
 from canary.drivers.network import Network
 from canary.drivers.web.cors import CorsError, origin_of
 from canary.drivers.web.trial import COMPRESSION, Behaviour, pass_long_message, quiet_keys

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import isfinite
 from typing import Any, TypeVar
 
@@ -23,23 +23,55 @@ CSRF_FIELD = re.compile("csrf|xsrf|authenticity_token|verificationtoken|^_token$
 BEARER = {"Authorization": "Bearer {token}"}
 USUAL_REQUEST = 'POST /messages {"room":"{room}","text":"{text}"}'
 
+TOKEN_USES = ("subscribe.headers", "send.headers", "history.headers")
+"""The keys in which HTTP steps pass the token."""
+IN_PATH = "with {token}, {room} or {user} if it has them"
+PURPOSES = {"subscribe": "to join a room", "send": "to post a message"}
+THEN = " then "
+"""Separates several frames in an answer."""
+
+ROOMS = "Existing rooms without real users. Default: names of canary's own."
+HISTORY_GET = (
+    "Lists the newest messages of a room. Without it, canary cannot judge whether a message is stored."
+)
+HISTORY_LIST = "The dotted path of the messages in the answer."
+
 Result = TypeVar("Result")
 
 
 def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
     """Ask for the application's names, and return the description.
 
-    A step that the chat lacks is there as unused keys.
+    A step that the chat lacks is there as unused keys. What a trial can find is not asked for: those keys are
+    guesses, or unused.
     """
-    preset = settings.get("preset") or ask("Realtime library of the chat", Framing.name, tuple(PRESETS))
+    preset, path = settings.get("preset", ""), ""
+    if not preset:
+        preset, path = _preset_or_path(ask)
     preset_key = DraftKey("preset", preset, f"The realtime library: {', '.join(PRESETS)}.")
     if preset not in PRESETS:
         return Draft([preset_key], needs_secret=False)  # reading it gives the error
     dialogue = _Dialogue(PRESETS[preset], ask)
     dialogue.add(preset_key.name, preset, preset_key.means)
-    dialogue.run()
+    dialogue.run(path)
     dialogue.add_browser_keys(settings.get("origin", ""))
-    return Draft(list(dialogue.keys.values()), dialogue.framing.uses_secret or dialogue.uses("secret"))
+    return Draft(list(dialogue.keys.values()), dialogue.framing.uses_secret or dialogue.uses("secret"), ask)
+
+
+def _preset_or_path(ask: Ask) -> tuple[str, str]:
+    """Return the preset, and the path of the websocket if the operator has given that."""
+    libraries = ", ".join(name for name in PRESETS if name != Framing.name)
+    question = f"Path of the websocket, {IN_PATH}; or the chat's realtime library ({libraries})"
+    answer = ask(question, "/ws", ())
+    while answer.lower() not in PRESETS and not read_path(answer).startswith("/"):
+        answer = ask(f"A path begins with `/`.\n{question}", "/ws", ())
+    return (answer.lower(), "") if answer.lower() in PRESETS else (Framing.name, answer)
+
+
+def token_key(framing: type[Framing], name: str) -> DraftKey:
+    """Return the key by which a connection passes the token under this name."""
+    table = "auth" if framing.has_auth else "headers" if name in BEARER else "query"
+    return DraftKey(f"connect.{table}", {name: BEARER.get(name, "{token}")}, "Passes the token.")
 
 
 @dataclass(slots=True)
@@ -53,18 +85,18 @@ class _Dialogue:
     """The answers so far, so that a name in both frames is asked for once."""
     login: list[dict[str, Any]] = field(default_factory=list)
     """The steps of the login. They are written last, because a later answer may need a value from them."""
+    _login_body: dict[str, Any] = field(default_factory=dict)
 
-    def run(self) -> None:
-        self._connect()
+    def run(self, path: str) -> None:
+        self._connect(path)
         if self.framing.usual_auth:
             is_used = self.ask("Does the broker need a user and a password?", "no", ("yes", "no")) == "yes"
             self.add("connect.auth", dict(self.framing.usual_auth), "The login.", is_used)
         if not self.uses("secret"):
             self._login()
         self._user()
-        self._hello()
-        self._pass_token()
         self._subscribe()
+        self._pass_token()
         self._send()
         self._rooms()
         self._history()
@@ -110,13 +142,13 @@ class _Dialogue:
 
     # --- the connection and the login -----------------------------------------------------------------------
 
-    def _connect(self) -> None:
+    def _connect(self, path: str) -> None:
         for name, meaning in self.framing.needs.items():
             question = meaning.capitalize()
             self.add(f"values.{name}", self._text(question, name.upper()), f"{question}.")
-        question = f"Path of the {self._transport}, with {{room}} or {{user}} if it has them"
+        question = f"Path of the {self._transport}, {IN_PATH}"
         usual = self.framing.path or ("/events?room={room}" if self.framing.is_event_stream else "/ws")
-        path = read_path(self._text(question, usual))
+        path = read_path(path or self._text(question, usual))
         self.add("connect.path", path, f"The path of the {self._transport} at each address.")
         for option in self.framing.options:
             value = self._text(f"{option.capitalize()} of the connection, or {NONE}", NONE)
@@ -124,32 +156,37 @@ class _Dialogue:
                 self.add(f"connect.{option}", value, f"The {option} of the connection.")
 
     def _login(self) -> None:
-        path = self._text(f"Path to which a client posts its login, or {NONE}", NONE)
-        if path == NONE:
+        example = 'POST /login {"name":"{user}","password":"{secret}"}'
+        question = f"Request by which a client posts its login, like {example}; or {NONE}"
+        answer, request = self._read(question, NONE, lambda answer: (answer, read_request(answer)))
+        if answer == NONE:
             return
+        self._login_body = {key: request[key] for key in ("json", "form") if key in request}
+        if "post" in request and any(map(CSRF_FIELD.search, request.get("form", ()))):
+            self.login = self._posting(request["post"], self._login_body)
+        elif self._login_body or request.get("body"):
+            self.login = [request]
+        else:
+            self._login_body = self._body_of_login()
+            self.login = self._posting(read_path(answer.removeprefix("POST ")), self._login_body)
+        if len(self.login) == 1:  # a page with a form sets a cookie
+            self.login[0]["take"] = {"token": "token"}
+
+    def _body_of_login(self) -> dict[str, Any]:
         question = (
             'Field that has the user; or the whole body, like {"email":"{user}","password":"{secret}"}, '
             "or of a form, like name={user}&password={secret}"
         )
         answer, body = self._read(question, "user", lambda answer: (answer, read_body(answer)))
-        if not body:
-            body = {
-                "json": {answer: "{user}", self._text("Field that has the password", "password"): "{secret}"}
-            }
-        self.login = self._posting(path, body)
-        usual = NONE if "form" in body else "token"
-        token = self._text(f"Field of the answer that has the token, or {NONE} for a cookie", usual)
-        if token != NONE:
-            self.login[-1]["take"] = {"token": token}
-        if self.uses("secret"):
-            self._register(body)
+        return body or {
+            "json": {answer: "{user}", self._text("Field that has the password", "password"): "{secret}"}
+        }
 
-    def _register(self, login_body: dict[str, Any]) -> None:
-        path = self._text(
-            f"Path to which a client posts a new user, or {NONE} if canary's account exists", NONE
-        )
+    def _register(self) -> None:
+        path = self._text(f"Path to which a client posts a new user, or {NONE} if the accounts exist", NONE)
         if path != NONE:
-            usual = to_json(login_body["json"]) if "json" in login_body else _form_text(login_body["form"])
+            given = self._login_body
+            usual = to_json(given["json"]) if "json" in given else _form_text(given["form"])
             body = self._read("Body of that request", usual, _require_body)
             self._write_steps(
                 "register", self._posting(path, body), "Creates each test client's user, unless it exists."
@@ -168,42 +205,31 @@ class _Dialogue:
         return [{"get": page, "take": {"csrf": f"html:{hidden}"}}, {"post": path, "form": form}]
 
     def _user(self) -> None:
-        user = "{canary}"
+        users = ["{canary}"]
         if self.uses("secret"):
-            can_register = any(name.startswith("register") for name in self.keys)
             question = (
-                "User name or address to log in with; with {canary} in it, each test client has its own"
+                "User name or address to log in with; several with one password, with spaces between; "
+                "or one with {canary} in it, for an account of each test client"
             )
-            user = self._text(question, user if can_register else "monitor")
+            users = self._text(question, "monitor").split() or users
+            if self._login_body and any(placeholders(users)):
+                self._register()
+        if len(users) > 1:
+            accounts = [{"user": user} for user in dict.fromkeys(users)]
+            self.add("accounts", accounts, "The accounts of the test clients. They have the shard's secret.")
+            return
         means = (
             "The account of each test client. "
             "{short} has only 9 letters and digits. Without either, all share one."
         )
-        self.add("user", user, means, is_used=user != "{canary}")
-
-    def _hello(self) -> None:
-        if self.framing.needs_subscription or self.framing.is_event_stream:
-            return
-        question = (
-            "Whole frame that a client sends before it joins a room, "
-            f"with {{user}} or {{token}} for its name or token; or {NONE}"
-        )
-        frame = self._read(question, NONE, lambda answer: read_json(answer) or answer)
-        if frame != NONE:
-            self.add("connect.hello.frame", frame, "What a client sends first.")
+        self.add("user", users[0], means, is_used=users[0] != "{canary}")
 
     def _pass_token(self) -> None:
-        if not self._has_token or self.uses("token"):
-            return
-        name = self._text(f"Name under which the {self._transport} gets the token, or {NONE}", "token")
-        if name != NONE:
-            value = BEARER.get(name, "{token}")
-            self.add(self._token_key(name), {name: value}, "Passes the token.")
-
-    def _token_key(self, name: str) -> str:
-        if self.framing.has_auth:
-            return "connect.auth"
-        return "connect.headers" if name in BEARER else "connect.query"
+        of_connection = [key.value for name, key in self.keys.items() if name.startswith("connect.")]
+        joining = self.keys.get("subscribe.frame")
+        if self._has_token and "token" not in placeholders([of_connection, joining and joining.value]):
+            key = token_key(self.framing, "token")
+            self.keys[key.name] = replace(key, is_guess=True)
 
     def _take_from_login(self) -> None:
         """Ask where the placeholders come from that the operator has invented.
@@ -223,11 +249,14 @@ class _Dialogue:
         means = "The login. Its cookies are kept. {secret} is the value of `secret_env` or `secret_file`."
         if self.login:
             self._write_steps("login", self.login, means)
+            if "login.take" in self.keys:
+                self.keys["login.take"] = replace(self.keys["login.take"], is_guess=True)
         elif not self.framing.usual_auth:
             body = {"user": "{user}", "password": "{secret}"}
             example = {"post": "/api/login", "json": body, "take": {"token": "token"}}
             self._write_steps("login", [example], means, is_used=False)
-            self.add(self._token_key("token"), {"token": "{token}"}, "Passes the token.", is_used=False)
+            key = token_key(self.framing, "token")
+            self.keys[key.name] = replace(key, is_used=False)
 
     def _write_steps(self, table: str, steps: list[dict[str, Any]], means: str, is_used: bool = True) -> None:
         if len(steps) > 1:
@@ -243,6 +272,8 @@ class _Dialogue:
         framing = self.framing
         is_joined = self.uses("room") and not framing.needs_subscription
         or_else = "" if framing.needs_subscription else f"; or {NONE}"
+        if not framing.needs_subscription:
+            or_else += f". If a login frame comes first: FRAME{THEN}FRAME"
         step = self._step("subscribe", or_else, is_usual=not is_joined)
         if step:
             self._write_steps("subscribe", [step], "What a client sends to join a room.")
@@ -268,8 +299,15 @@ class _Dialogue:
         first = next(_value_names(usual))
         example = to_json(with_names(usual, lambda name: name.usual))
         question = f"{first.question}; or the whole frame, like {example}{or_else}"
+        usual_answer = first.usual
+        if self.framing is Framing:  # a name alone would leave the names of all fields to ask for
+            question, usual_answer = f"Frame that a client sends {PURPOSES[step]}{or_else}", example
 
         def read(answer: str) -> dict[str, Any]:
+            hello, _, last = answer.partition(THEN)
+            if last and step == "subscribe" and not self.framing.needs_subscription:
+                self.add("connect.hello.frame", read_json(hello) or hello, "What a client sends first.")
+                answer = last.strip()
             if answer == NONE and step == "subscribe":
                 return {}
             if request := read_request(answer):
@@ -281,7 +319,7 @@ class _Dialogue:
             self.names[first] = answer
             return {"frame": self._named(usual, has_rooms=step == "subscribe" or self._joins_room())}
 
-        return self._read(question, first.usual if is_usual else NONE, read)
+        return self._read(question, usual_answer if is_usual else NONE, read)
 
     def _request(self, step: str) -> dict[str, Any]:
         def read(answer: str) -> dict[str, Any]:
@@ -332,30 +370,14 @@ class _Dialogue:
         return self.names[name]
 
     def _rooms(self) -> None:
-        if not self.uses("room"):
-            return
-        room = self._text(f"Existing room without real users, or {NONE} if joining creates a room", NONE)
-        means = "Existing rooms without real users. Default: names of canary's own."
-        if room == NONE:
-            self.add("rooms", ["canary"], means, is_used=False)
-        else:
-            self.add("rooms", [int(room) if room.isdecimal() else room], means)
+        if self.uses("room"):
+            self.keys["rooms"] = DraftKey("rooms", ["canary"], ROOMS, is_used=False, is_guess=True)
 
     def _history(self) -> None:
-        path = self._text(f"Path that lists the newest messages of {{room}}, or {NONE}", NONE)
-        is_used = path != NONE
-        if is_used:
-            messages = self._text("Field of the answer that has the messages, or . for all of it", "messages")
-        else:
-            path, messages = "/api/rooms/{room}/messages?limit={limit}", "messages"
-        means = (
-            "Lists the newest messages of a room. Without it, "
-            "canary cannot judge whether a message is stored."
-        )
-        self.add("history.get", path, means, is_used)
-        self.add("history.list", messages, "The dotted path of the messages in the answer.", is_used)
+        self.add("history.get", "/api/rooms/{room}/messages?limit={limit}", HISTORY_GET, is_used=False)
+        self.add("history.list", "messages", HISTORY_LIST, is_used=False)
         if self._has_token:
-            self.add("history.headers", BEARER, "Passes the token.", is_used)
+            self.add("history.headers", BEARER, "Passes the token.", is_used=False)
 
 
 def _value_names(frame: Any) -> Iterator[Name]:

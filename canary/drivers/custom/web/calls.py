@@ -17,6 +17,9 @@ class PageCalls(CorsCalls, NodeCalls):
         calls._cookies[canary.name] = httpx.Cookies(self._cookies.get(canary.name))
         return calls
 
+    def share_cookies_with(self, other: "PageCalls") -> None:
+        self._cookies = other._cookies
+
     def keep_cookies_of(self, canary: Canary, response: httpx.Response) -> None:
         """Keep the cookies of an answer that has arrived over another connection than this client's."""
         self._keep_cookies(canary, response)
