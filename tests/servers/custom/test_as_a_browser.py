@@ -54,6 +54,7 @@ def shard_text(site: str, chat: str, **connect: Any) -> str:
         driver = "custom"
         preset = "socket.io"
         url = "{url_of(site, chat)}"
+        unnamed_nodes = true
         login = {{ put = "/login", json = {{}}, headers.Authorization = "a", take.token = "token" }}
         subscribe.frame = ["join", "{{room}}"]
         send.frame = ["say", "{{room}}", "{{text}}"]
