@@ -1,5 +1,6 @@
 """A chat whose sends and websockets reach different nodes: each failure counts at its own node and build."""
 
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,6 +9,7 @@ import pytest
 from tests.servers.fleet import fleet_on, rules
 from tests.servers.round_robin import CANDIDATE, ENVIRON, RoundRobinChat, round_robin_chat
 from tests.support.proving import HANG_S, Done, Json, canary, wait_until
+from tests.support.terminal import terminal
 
 pytestmark = pytest.mark.servers
 
@@ -34,6 +36,31 @@ def nodes_of(incident: Json) -> set[tuple[str, str]]:
         for condition in conjunction
     )
     return {(name.removesuffix(".node"), value) for name, value in conditions if name.endswith(".node")}
+
+
+def test_ten_answers_to_init_give_a_file_that_names_nodes_and_builds(chat, tmp_path):
+    answers = {
+        "Address of the chat": chat.url,
+        "Driver": "custom",
+        "Path of the websocket": "/ws",
+        "its login": 'POST /api/login {"user":"{user}","password":"{secret}"}',
+        "User name": "ann bob cay",
+        "to join a room": '{"type":"join","room":"{room}"}',
+        "to post a message": 'POST /api/rooms/{room}/messages {"text":"{text}"}',
+        "Secret": ENVIRON["CHAT_PASSWORD"],
+        "collector": "",
+        "Where should alerts go": "",
+    }
+    with terminal("init", "--functions", "text", "--config", tmp_path / "regions.toml") as shown:
+        for question, answer in answers.items():
+            shown.answer(question, answer, 4 * HANG_S)
+        assert shown.wait_ended() == 0, shown.text
+    written, example = (
+        tomllib.loads(text)["shards"]["chat"]
+        for text in ((tmp_path / "regions.toml").read_text(), chat.config)
+    )
+    for key in ("node_from", "build_from", "min_nodes", "login", "subscribe", "send", "history"):
+        assert written[key] == example[key]
 
 
 def test_the_example_is_healthy(chat, tmp_path):
