@@ -72,7 +72,7 @@ async def test_the_events_that_the_chats_own_client_survives_cause_no_page(autoj
     chat, counts = STAND_INS[name](), []
 
     async def disturb():
-        await trio.sleep(21)
+        await trio.sleep(20.8)  # between two heartbeats: one that meets a broken connection is lost
         for event in (partial(chat.restart, "n2"), chat.break_connections, chat.expire_logins, chat.notify):
             event()
             await trio.sleep(61)
