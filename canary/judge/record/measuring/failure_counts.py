@@ -49,8 +49,10 @@ class FailureCounts:
 
     def shares(self, failure: FailureRecord) -> DueShares:
         """Call `add_due` for each shard of the failure first."""
-        current = Rate.sum_of(self._due[shard].present.rate for shard in failure.shards)
-        if failure.has_stopped or not current.missed:
+        present = [self._due[shard].present.rate for shard in failure.shards]
+        current = Rate.sum_of(present)
+        # Without a result from each shard, the share of the others would be stated for all.
+        if failure.has_stopped or not current.missed or not all(rate.total for rate in present):
             current = Rate(0, 0)  # the record then states no present share, and not one of 0 %
         worst, mean = self._worst_and_mean(failure.shards)
         if current.missed and not mean.missed:  # no round is complete yet
