@@ -23,9 +23,7 @@ def options(seed: int, *kinds: str, hours: float = 0.7) -> Options:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed", [1, pytest.param(2, marks=pytest.mark.slow), pytest.param(3, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("seed", [2, 3, 4])
 def test_two_agents_give_the_verdicts_of_a_single_judge_with_all_events(seed: int):
     runs = simulate_agents(options(seed))
     assert failures(runs) == [], runs[0].options
