@@ -278,6 +278,12 @@ class TrialJudge(Judge):
         acked = self.acked_by(moment)
         if acked is not None:
             return End("us-east", acked.node, acked.build, self.heartbeat.sender)
+        # A failed send counts at no node once sends are known to leave their sessions.
+        ends = filter(None, (self.landing(), self.answered()))
+        failures = [one for one in ends if (one.told, one.at) <= (moment.told, moment.at)]
+        others = [replace(self, heartbeat=one) for one in heartbeats_of(self.history)]
+        if any(other.has_left_session(one) for one in failures for other in others):
+            return End("us-east", "unknown", "unknown", self.heartbeat.sender)
         return self.world.end(self.heartbeat.sender, self.opening)
 
     def received(self, receiver: CanaryName) -> list[tuple[Moment, Received]]:
@@ -329,8 +335,6 @@ class TrialJudge(Judge):
                 case Unanswered(_, _, said):
                     reason = said
         end = self.sender_end(moment)
-        if any(replace(self, heartbeat=one).has_left_session(moment) for one in heartbeats_of(self.history)):
-            end = End("us-east", "unknown", "unknown", self.heartbeat.sender)
         labels = Labels("s", end, end, self.heartbeat.shape)
         trial = self.trial(Aspect.SEND, failed, self.heartbeat.sender, moment.at, labels, reason)
         latency_s = None if failed else max(moment.at - self.began_at, 0.0)
