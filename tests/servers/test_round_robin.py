@@ -59,6 +59,7 @@ def test_ten_answers_to_init_give_a_file_that_names_nodes_and_builds(chat, tmp_p
         tomllib.loads(text)["shards"]["chat"]
         for text in ((tmp_path / "regions.toml").read_text(), chat.config)
     )
+    del example["send"]["take"]  # only the assistant's replies need it
     for key in ("node_from", "build_from", "min_nodes", "login", "subscribe", "send", "history"):
         assert written[key] == example[key]
 
