@@ -43,7 +43,9 @@ class Limited:
 
     def without_key(self) -> "Limited":
         keys = tuple(key for key in self.options.chat.keys if not key.startswith("canaries"))
-        return replace(self, options=replace(self.options, chat=replace(self.options.chat, keys=keys)))
+        chat = replace(self.options.chat, keys=keys)
+        # A limit that the agents have filled stays full, so its alert would never end.
+        return replace(self, options=replace(self.options, chat=chat, recovery_max_s=0.0))
 
     async def play(self, run: Run) -> None:
         field, others = ANSWERS[self.answer]

@@ -90,6 +90,7 @@ class Options:
     """True if each shard has a webhook and a pager of its own, by the key `shards`."""
     is_scheduled: bool = False
     """True if no agent runs but those that the script starts."""
+    recovery_max_s: float = RECOVERY_MAX_S
 
     @property
     def tick_factor(self) -> float:
@@ -325,7 +326,7 @@ async def _recover(run: Run) -> None:
     A check after the run decides whether that took too long.
     """
     await trio.sleep(EVIDENCE_S + (POD_EVIDENCE_S if run.options.chat.access == "pods" else 0))
-    with trio.move_on_after(RECOVERY_MAX_S):
+    with trio.move_on_after(run.options.recovery_max_s):
         while all(host.is_running for host in run.hosts) and (
             run.site.internet.open_alerts() or any(host.open_incidents() for host in run.hosts)
         ):
