@@ -117,7 +117,7 @@ def addressed_place(place: int, number: int, size: int) -> int:
 
     Each entry is addressed once in each round. The first round, which is the only one of a spot check,
     crosses nodes everywhere. Later, one of three probers stays on its node, so that a fault between the nodes
-    shows in every round and can be told from one everywhere.
+    shows in every round and can be distinguished from one everywhere.
     """
     if number > 0 and size == TEAM_MAX:
         return (number - place) % size

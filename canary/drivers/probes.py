@@ -382,7 +382,7 @@ class Performed:
     build: str = UNKNOWN
     key: str = ""
     """The `Signal.key` of the events that the action causes: its id if the events can carry it, else for
-    example the target, or channel and user. Actions whose events cannot be told apart must have the same key,
+    example the target, or channel and user. Actions whose events look the same must have the same key,
     so that a late event answers no later probe.
     """
     ref: str = ""

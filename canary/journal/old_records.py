@@ -1,6 +1,7 @@
-"""Brings the records of earlier versions up to date when they are read. No other module handles them.
+"""Brings the records of earlier versions up to date when they are read.
 
-A figure that was not stored stays empty: readers treat it as not measured.
+A figure that was not stored stays empty: readers treat it as not measured. Old sums, the cursor of the traces
+and the keys of alerts are handled by the modules that read them.
 """
 
 from typing import TypeVar

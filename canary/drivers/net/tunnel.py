@@ -1,7 +1,7 @@
 """Connections through a forward proxy, which the HTTP method CONNECT opens.
 
 The result is a byte stream to the chat, through which HTTP calls and websockets go unchanged. A fault of the
-proxy is told from a fault of the chat.
+proxy is distinguished from a fault of the chat.
 """
 
 import ssl

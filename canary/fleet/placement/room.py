@@ -77,7 +77,7 @@ class RoomMeter:
         for client in testers:
             client.connect_beside(take_result=results.append)
         # A tester that loses its own session uses the new one instead, and has no result.
-        while len(results) < NEEDED and any(client.is_connecting for client in testers):  # noqa: ASYNC110
+        while len(results) < NEEDED and any(client.is_connecting for client in testers):  # noqa: ASYNC110 - as above
             await trio.sleep(POLL_S)
         free = sum(not result.error for result in results)
         refusals = [

@@ -108,7 +108,7 @@ class Receiver(ABC):
         """Return where the service has passed on a test like this, as text. Empty if it has no routes."""
         return ""
 
-    def continue_alert(self, address: Secret, earlier: Notification, notice: Notification) -> None:  # noqa: B027
+    def continue_alert(self, address: Secret, earlier: Notification, notice: Notification) -> None:  # noqa: B027 - optional
         """Unless `is_paced`: send a new incident under the alert of the one that it has taken over."""
 
     def addresses(self) -> dict[str, Secret]:

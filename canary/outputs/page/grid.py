@@ -48,7 +48,7 @@ second.
 class Look(NamedTuple):
     """How a state is shown.
 
-    The symbol and the word differ between states, so that nobody depends on the colour.
+    The symbol and the word differ between states, so that a reader does not need the colour.
     """
 
     state: str

@@ -4,7 +4,7 @@
 intended time to the last verdict), `send` (the request; the servers' own spans join below it), one `receive`
 per route, one `audit stored` or `audit replayed` per look-up, and one `leak` per canary outside the channel
 that received the message. A message that did not arrive has a `receive` span too, with an error, a verdict
-and a reason, because nobody can search for a span that does not exist. Each failed span has the kind of
+and a reason, because a search cannot find a span that does not exist. Each failed span has the kind of
 failure in `canary.kind`; the root has the worst one.
 
 A span cannot be changed after it was exported. If a later fact changes the result, the trace gets
