@@ -1,8 +1,6 @@
 """What lets cron start `canary run` without a shell script: the options `--env-file` and `--quiet`."""
 
 import os
-import re
-import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
@@ -10,20 +8,14 @@ from io import StringIO
 from pathlib import Path
 
 import click
+from dotenv.parser import parse_stream
 
 from canary.cli.environment import ignore_invalid_numbers
 from canary.loading.encoding import read_text
 
-ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)=([^\0]*)", re.ASCII)
-LITERAL_IN_SHELL = re.compile(r"""(?!~|.*:~)[^\s$`\\;&|<>()'"]*""")
-QUOTED_IN_SHELL = re.compile(r"""(?:'[^']*'|"(?:[^"$`\\]|\\[^$`])*"|\\.|\w)+(?:\s+#.*)?""")
-
 
 def load_env_file(path: Path) -> None:
-    """Add the lines NAME=VALUE of a file to the environment. Raises click.BadParameter.
-
-    Warns of each line that a shell may read differently, because operators test the file with a shell.
-    """
+    """Add the lines NAME=VALUE of a file to the environment. Raises click.BadParameter."""
     try:
         os.environ.update(_assignments(path))
     except (OSError, ValueError) as error:
@@ -37,27 +29,14 @@ def _warn(text: str) -> None:
 
 
 def _assignments(path: Path) -> Iterator[tuple[str, str]]:
-    for number, line in enumerate(map(str.strip, read_text(path).splitlines()), 1):
-        if not line or line.startswith("#"):
-            continue
-        # The line is not quoted, because it has a secret.
-        problem = ValueError(f"line {number} is not NAME=VALUE, NAME='VALUE' or NAME=\"VALUE\"")
-        if (assignment := ASSIGNMENT.fullmatch(line)) is None:
-            raise problem
-        name, value = assignment.groups()
-        is_quoted = value.startswith(("'", '"'))
-        if not (QUOTED_IN_SHELL if is_quoted else LITERAL_IN_SHELL).fullmatch(value):
-            _warn(
-                f"{path}: line {number}: a shell may read another value for {name}, because --env-file "
-                "replaces no variables and keeps a comment after a value without quotes; "
-                "put the value in single quotes"
-            )
-        if is_quoted:
-            try:
-                (value,) = shlex.split(value, comments=True)
-            except ValueError:
-                raise problem from None
-        yield name, value
+    # `dotenv_values` would skip a line that it cannot read. The parser replaces no variables.
+    for name, value, (text, number), is_invalid in parse_stream(StringIO(read_text(path))):
+        if name is not None and value is not None:
+            yield name, value
+        elif name is not None or is_invalid:
+            number += text.removesuffix(text.lstrip()).count("\n")  # it begins with the empty lines before
+            # The line is not quoted, because it has a secret.
+            raise ValueError(f"line {number} is not NAME=VALUE, NAME='VALUE' or NAME=\"VALUE\"")
 
 
 class _HeldErrors(StringIO):

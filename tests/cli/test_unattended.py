@@ -1,7 +1,6 @@
 """The options of `canary run` for cron."""
 
 import os
-import subprocess
 import sys
 
 import click
@@ -14,30 +13,9 @@ from tests.support.proving import invoke
 
 def test_values_are_literal_unless_they_are_quoted(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "environ", {"A": "old"})
-    (tmp_path / "secrets").write_text("# keys\nA=x?a=1&b=$2#3\r\n\nexport B='two words' # new\n")
+    (tmp_path / "secrets").write_text("# keys\nA=x?a=1&b=${A}#3\r\n\nexport B='two words' # new\n")
     load_env_file(tmp_path / "secrets")
-    assert os.environ == {"A": "x?a=1&b=$2#3", "B": "two words"}
-
-
-@pytest.mark.parametrize(
-    "value",
-    [
-        *("sesame", "sesame#1", "se~same==", "https://a.example/sesame?b=%20*", "", "'$sesame &' # new"),
-        *('"open sesame"', "'sesame'\\''s'", '"se\\"same"'),
-        *("sesame # new", " sesame", "sesame$1", "sesame&b=2", "sesame;", "se\\same", "se'sam'e", "~/sesame"),
-        *('"sesame$1"', '"se\\$same"', "'sesame'#1", "'sesame'$1"),
-    ],
-)
-def test_a_value_causes_a_warning_if_a_shell_reads_another(tmp_path, monkeypatch, capsys, value):
-    file = tmp_path / "secrets"
-    file.write_text(f"\nKEY={value}\n")
-    command = ["/bin/sh", "-c", f'. {file}; printf %s "$KEY"']
-    shell = subprocess.run(command, capture_output=True, text=True, env={"HOME": "/home", "PATH": tmp_path})
-    monkeypatch.setattr(os, "environ", {})
-    load_env_file(file)
-    warning = capsys.readouterr().err
-    assert (f"{file}: line 2" in warning) == (os.environ["KEY"] != shell.stdout)
-    assert "same" not in warning
+    assert os.environ == {"A": "x?a=1&b=${A}#3", "B": "two words"}
 
 
 @pytest.mark.parametrize("line", ["sesame", "KEY: sesame", "KEY='sesame", "KEY='open' sesame"])
