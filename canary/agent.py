@@ -52,7 +52,7 @@ from canary.outputs.alerts.notifications import NotificationOrigin
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.standing import StandingKeys, first_run_warnings
 from canary.outputs.feed import Feed, SelectiveView
-from canary.outputs.functions import untested_logins
+from canary.outputs.functions import untested_logins, untested_ways_in
 from canary.outputs.monitor import MonitorConfig, PushConfig, monitoring
 from canary.outputs.slo.stored import objectives_note
 from canary.outputs.status.agent_status import agent_name
@@ -496,6 +496,7 @@ def _monitor(agent: Agent, watch: Watch, view: Callable[[], str], link: FleetLin
         instance_id=_instance_id(plan),
         probes=plan.probes,
         untested_logins=untested_logins(plan.config.shard(load.shard) for load in plan.loads),
+        untested_ways_in=untested_ways_in(plan.config.shard(load.shard) for load in plan.loads),
         on_listening=lambda host, port: agent.on_serving(served_url(metrics, host, port)),
         reserve=plan.reserve,
         port_fallback=metrics.port_fallback and agent.listen == metrics.listen,

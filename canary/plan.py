@@ -11,6 +11,8 @@ outsider on each entry: a client outside the channel, which must receive nothing
 A shard with one `url` may have more nodes than entries. Its *reserve* canaries occupy those, and share the
 heartbeats of the others (`canary.fleet.reserve`).
 
+A shard with `public_url` has one further canary there, at the *way in*. It has no outsider and no probes.
+
 A plan that would exceed a documented limit of the shard is rejected.
 """
 
@@ -26,7 +28,7 @@ from msgspec import structs
 from canary.capabilities import Limits
 from canary.config import Config, ConfigError, Entry, Heartbeats, Problem, Shard
 from canary.config.records import ShardTiming
-from canary.events import Canary, CanaryName, Route, Shape
+from canary.events import WAY_IN, Canary, CanaryName, Route, Shape
 from canary.functions import TEXT, Trait
 from canary.probe_plan import ProbeGroup, busiest, probe_groups
 from canary.wire import longest_id
@@ -264,7 +266,7 @@ def connect_every_s(config: Config, shard: Shard) -> float:
         return shard.connect_every_s
     if shard.driver.opens_pages or not config.heartbeat.extra_traffic:
         return inf
-    heartbeats_per_s = len(shard.entries) / config.heartbeat.of(shard.name).period_s
+    heartbeats_per_s = len(shard.all_entries) / config.heartbeat.of(shard.name).period_s
     tests_per_s = CONNECT_SHARE * heartbeats_per_s / calls_to_connect(shard)
     if shard.expects_several_nodes and not shard.address_per_node and not shard.entries[0].node:
         # Only a share of the tests reaches each node, so the sessions of search and visits count as load too.
@@ -443,7 +445,7 @@ def _chosen_shards(config: Config, shards: tuple[str, ...]) -> list[Shard]:
 def _shortest_period_s(shard: Shard) -> int:
     limits = shard.driver.limits
     # Probes send live messages too, and delays can bring heartbeats closer together.
-    live_s = 1.5 * len(shard.entries) * len(shard.sending_regions) / limits.live_per_client_per_s
+    live_s = 1.5 * len(shard.all_entries) * len(shard.sending_regions) / limits.live_per_client_per_s
     return max(ceil(live_s), ceil(60 / limits.calls_per_user_per_min), shard.driver.initial_period_s)
 
 
@@ -498,6 +500,7 @@ def _laned_shard(shard: Shard, lane: int) -> Shard:
         shard.with_suffix(_in_lane("", lane)),
         name=_in_lane(shard.name, lane),
         send_from=(),
+        way_in=None,  # its node is unknown, and so is its build
         functions=functions,
         keep_heartbeats_s=None,
         users=0,
@@ -547,21 +550,16 @@ def _canaries(config: Config, regions: tuple[str, ...]) -> list[Canary]:
         if region.name in regions
         for shard in config.shards
         if shard.name in region.watches
-        for entry in shard.entries
+        for entry in shard.all_entries
     ]
 
 
 def _canary(shard: Shard, entry: Entry, region: str) -> Canary:
     name = CanaryName(f"{region}-at-{entry.name}")
-    return Canary(
-        name,
-        region,
-        shard.name,
-        _url(entry, region),
-        sends=region in shard.sending_regions,
-        node=entry.node,
-        entry=entry.name if shard.address_per_node else "",
-    )
+    canary = Canary(name, region, shard.name, _url(entry, region), sends=region in shard.sending_regions)
+    if entry is shard.way_in:
+        return structs.replace(canary, node=WAY_IN)
+    return structs.replace(canary, node=entry.node, entry=entry.name if shard.address_per_node else "")
 
 
 def _url(entry: Entry, region: str) -> str:
@@ -640,7 +638,7 @@ def _sends_per_min(config: Config, groups: dict[str, list[ProbeGroup]]) -> dict[
     sends = defaultdict[tuple[str, str], float](float)
     for shard in config.shards:
         probes = sum(group.messages / group.function.period_s for group in groups[shard.name])
-        heartbeats = len(shard.entries) / config.heartbeat.of(shard.name).period_s
+        heartbeats = len(shard.all_entries) / config.heartbeat.of(shard.name).period_s
         senders = [agents.get(region, 1) for region in shard.sending_regions]
         sends[shard.application] += 60 * (heartbeats * sum(senders) + probes * max(senders))
     return sends

@@ -122,8 +122,8 @@ async def try_shard(
             failures.append(await _try_addresses(plan, shard, network, within_s, on_node))
         finally:
             PIN.reset(token)
-        if not failures[-1]:
-            return {}
+        if url not in failures[-1]:
+            return failures[-1]
     return failures[0]
 
 
@@ -139,6 +139,8 @@ async def _try_addresses(
     }
 
     async def attach(driver: Driver, canary: Canary) -> None:
+        if canary.is_at_way_in:
+            PIN.set(None)  # only for this task
         try:
             async with driver.attach(canary) as session:
                 on_node(session.node)

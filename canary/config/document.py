@@ -389,7 +389,7 @@ def _region(table: "Table") -> Region:
 
 def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
     if table.has("url") and table.has("nodes"):
-        table.problem("url", "give either the front door's `url` or the `nodes`, not both")
+        table.problem("url", "beside `nodes`, write the address of the load balancer as `public_url`")
         table.known.add("nodes")
     driver = table.driver("driver", DEFAULT_DRIVER)
     if driver.of_shard is not None:
@@ -434,6 +434,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         canaries_max=OCCUPIED_MAX if table.has("url") and not table.has("canaries") else 0,
         ip_version=read_ip_version(table),
         kubernetes_service=_kubernetes_service(table),
+        way_in=_way_in(table, driver),
         session_down_s=table.duration("session_down", 0.0),
     )
     shard = with_browser_keys(with_login_probe(shard, table, probes), table)
@@ -445,10 +446,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
             "this shard's test clients cannot change their accounts: "
             f"{driver.users_gap}; change that, or remove this key",
         )
-    if shard.address_per_node:
-        _check_name_of_nodes(table, shard)
-    if shard.min_nodes:
-        _check_min_nodes(table, shard)
+    _check_nodes(table, shard)
     if shard.key_file and not shard.certificate_file:
         table.problem("key_file", "needs its certificate: give `certificate_file`")
     chars_max = CHANNEL_CHARS_MAX - (shard.channel_count >= 10)
@@ -514,6 +512,23 @@ def _front_door(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     return tuple(Entry(f"{table.key}-door-{number}", url, {}) for number in range(1, count + 1))
 
 
+def _way_in(table: "Table", driver: Capabilities) -> Entry | None:
+    if not table.has("public_url"):
+        return None
+    return Entry(f"{table.key}-way-in", _address(table, "public_url", driver), {})
+
+
+def _check_way_in(table: "Table", shard: Shard) -> None:
+    if table.has("url") and not shard.lists_nodes:
+        problem = (
+            "is for a shard with `nodes`, `address_per_node` or `kubernetes_service`; "
+            "without them, write the users' address as `url`"
+        )
+        table.problem("public_url", problem)
+    elif shard.driver.topology.is_federated:
+        table.problem("public_url", "each of these nodes has its own users and address; remove this key")
+
+
 def _address_per_node(table: "Table") -> bool | str:
     key = "address_per_node"
     table.note(key, "true, false or a host name", False)
@@ -541,6 +556,15 @@ def _kubernetes_service(table: "Table") -> str:
     if service and str(table.values.get("address_per_node", True)).strip().lower() != "true":
         table.problem("address_per_node", f"`{key}` lists the nodes; remove one of these keys")
     return service
+
+
+def _check_nodes(table: "Table", shard: Shard) -> None:
+    if shard.address_per_node:
+        _check_name_of_nodes(table, shard)
+    if shard.way_in:
+        _check_way_in(table, shard)
+    if shard.min_nodes:
+        _check_min_nodes(table, shard)
 
 
 def _check_name_of_nodes(table: "Table", shard: Shard) -> None:
@@ -652,7 +676,7 @@ def _check_keeping(top: "Table", config: Config) -> None:
 def _check_names(top: "Table", config: Config) -> None:
     seen: dict[str, str] = {}
     for shard in config.shards:
-        for entry in shard.entries:
+        for entry in shard.all_entries:
             # Reports identify a node by its name alone.
             if seen.setdefault(entry.name, shard.name) != shard.name:
                 top.problem(

@@ -320,6 +320,10 @@ class Shard:
     agent's namespace. It implies `address_per_node`, but asks the Kubernetes API in place of DNS, and calls
     each node by the name of its pod. The agent must run in a pod that may list and watch EndpointSlices
     there. `url` has the pods' own port, and the name for TLS and the header `Host`."""
+    way_in: Entry | None = None
+    """The address that users connect to, such as that of an ingress or load balancer, in a shard with
+    `nodes`, `address_per_node` or `kubernetes_service`. One further test client and most tests of new
+    connections use it. If they fail while the nodes work, the alert blames the way in."""
     session_down_s: float = 0.0
     """How long a test client of this shard may be without a session. If neither the shard nor `[detection]`
     sets it, it is 40s for a shard that finds its nodes in DNS, which may list a stopped node for 30 s."""
@@ -400,6 +404,16 @@ class Shard:
         return tuple(dict.fromkeys((self.region, *self.send_from)))
 
     @property
+    def lists_nodes(self) -> bool:
+        """Whether test clients connect to each node at its own address."""
+        return bool(self.address_per_node) or any(entry.node for entry in self.entries)
+
+    @property
+    def all_entries(self) -> tuple[Entry, ...]:
+        """`entries` and the way in. Each has a canary in every region that watches the shard."""
+        return (*self.entries, self.way_in) if self.way_in else self.entries
+
+    @property
     def nodes_host(self) -> str:
         """The host name that lists the nodes. Empty if DNS does not list them."""
         if self.kubernetes_service:
@@ -431,12 +445,13 @@ class Shard:
     def with_suffix(self, suffix: str) -> "Shard":
         """Return the same settings with other users and channels: `suffix` is appended to their names."""
         entries = tuple(replace(entry, name=f"{entry.name}{suffix}") for entry in self.entries)
-        return replace(self, channel=f"{self.channel}{suffix}", entries=entries)
+        way_in = self.way_in and replace(self.way_in, name=f"{self.way_in.name}{suffix}")
+        return replace(self, channel=f"{self.channel}{suffix}", entries=entries, way_in=way_in)
 
     @property
     def urls(self) -> tuple[str, ...]:
         """All addresses at which test clients of any region may connect to this shard, without duplicates."""
-        urls = [url for entry in self.entries for url in (entry.url, *entry.seen_from.values())]
+        urls = [url for entry in self.all_entries for url in (entry.url, *entry.seen_from.values())]
         urls += [
             value
             for value in self.options.values()

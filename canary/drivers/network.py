@@ -39,7 +39,7 @@ from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text, speaks_no_tls, tls_cause
 from canary.errors import UserError
-from canary.events import Canary
+from canary.events import WAY_IN, Canary
 from canary.open_files import as_test_client
 
 AGENT = f"canary-fleet/{package.__version__} (synthetic heartbeats)"
@@ -141,6 +141,8 @@ class Sockets:
         if sys.platform == "linux" and not any(proxies) and not shard.driver.opens_pages:
             nodes = [entry for entry in shard.entries if is_url(entry.url, network._ports)]
             names = {address_of(entry.url, network._ports): entry.node for entry in nodes}
+            if shard.way_in and is_url(shard.way_in.url, network._ports):
+                names[address_of(shard.way_in.url, network._ports)] = WAY_IN
             network._path = self.paths[shard.name] = PathMeter(names)
         return network
 

@@ -75,6 +75,7 @@ from canary.events.fleet_memory import FailingSeat, FleetMemory, Retest, Shortag
 from canary.events.heartbeats import (
     ACCEPTED,
     UNKNOWN,
+    WAY_IN,
     Canary,
     CanaryName,
     EarlierSend,
@@ -171,6 +172,7 @@ __all__ = [
     "STOOD_STILL",
     "UNACCEPTED",
     "UNKNOWN",
+    "WAY_IN",
     "Acked",
     "Acknowledgement",
     "Activity",

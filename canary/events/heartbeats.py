@@ -22,6 +22,9 @@ IncidentId = NewType("IncidentId", str)
 UNKNOWN = "unknown"
 """The name of a node or build that is not known."""
 
+WAY_IN = "the way in"
+"""Stands for the node of the canary at a shard's `public_url`, whichever node serves it."""
+
 ACCEPTED = "accepted"
 """The answer to a heartbeat that the shard accepted, as in `Closed.answer`.
 
@@ -68,6 +71,11 @@ class Canary(Struct, frozen=True, gc=False):
     def is_balanced(self) -> bool:
         """True if a load balancer chooses the node of each session."""
         return not self.node and not self.entry
+
+    @property
+    def is_at_way_in(self) -> bool:
+        """True if it connects to the shard's `public_url`, while the others connect to the nodes."""
+        return self.node == WAY_IN
 
 
 class Route(Struct, frozen=True, gc=False, cache_hash=True):
@@ -127,6 +135,11 @@ class Labels(Struct, frozen=True, gc=False, cache_hash=True):
     def same_node(self) -> bool:
         """True if the chat server that accepted the message also delivered it. False if it has no name."""
         return self.sender.node == self.receiver.node != UNKNOWN
+
+    @property
+    def is_through_way_in(self) -> bool:
+        """True if sender or receiver is the test client at the shard's `public_url`."""
+        return WAY_IN in self.nodes
 
 
 class Heartbeat(Struct, frozen=True, gc=False):

@@ -172,6 +172,8 @@ class CoverageCheck:
             self._note_crossing(outcome.heartbeat, outcome.route, outcome.labels, outcome.at)
 
     def _note_crossing(self, heartbeat: HeartbeatId, route: Route, labels: Labels, at: float) -> None:
+        if labels.is_through_way_in:
+            return  # both ends may be on one node
         if latest := self._latest_crossings.get(labels.shard):
             latest.note(heartbeat, labels, at)
         sender = self._configured_node.get(route.sender, labels.sender.node)

@@ -44,7 +44,7 @@ class NodeStates:
         self._reserves = reserves
         self.with_own_senders = {canary.shard for canary in plan.canaries if canary.sends}
         """The shards on which this agent sends."""
-        canaries = (*plan.canaries, *plan.remote_senders)
+        canaries = (canary for canary in (*plan.canaries, *plan.remote_senders) if not canary.is_at_way_in)
         self.with_configured_nodes = {canary.shard for canary in canaries if canary.node}
 
     def of(self, name: str, crossings: Crossings, latest: LatestCrossing | None) -> NodesReached:

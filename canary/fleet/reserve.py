@@ -296,10 +296,11 @@ class Reserve:
 
 
 def members_beside_reserve(clients: Sequence[Client]) -> dict[str, list[Client]]:
-    """Return, for each shard with a reserve, all members in the region of that reserve."""
+    """Return, for each shard with a reserve, the members on the nodes in the region of that reserve."""
     regions = {client.canary.shard: client.canary.region for client in clients if client.canary.is_reserve}
     members: dict[str, list[Client]] = {shard: [] for shard in regions}
     for client in clients:
-        if client.canary.member and regions.get(client.canary.shard) == client.canary.region:
-            members[client.canary.shard].append(client)
+        canary = client.canary
+        if canary.member and not canary.is_at_way_in and regions.get(canary.shard) == canary.region:
+            members[canary.shard].append(client)
     return members

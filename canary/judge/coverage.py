@@ -18,7 +18,7 @@ from collections.abc import Collection, Iterable, Mapping
 
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Canary, CanaryName, Incident, NodeCoverage, NodesReached
+from canary.events import UNKNOWN, WAY_IN, Canary, CanaryName, Incident, NodeCoverage, NodesReached
 from canary.functions import TEXT
 from canary.lists import first_names_text
 
@@ -57,7 +57,8 @@ def gaps(sessions: Iterable[tuple[str, str]], min_nodes: Mapping[str, int]) -> l
     """
     nodes: dict[str, set[str]] = {}
     for shard, node in sessions:
-        nodes.setdefault(shard, set()).add(node)
+        if node != WAY_IN:
+            nodes.setdefault(shard, set()).add(node)
     found = []
     for shard, names in sorted(nodes.items()):
         coverage = NodeCoverage(shard, tuple(sorted(names - {UNKNOWN})), min_nodes.get(shard, 0))

@@ -147,6 +147,12 @@ class Pager:
                     plain.observe(event)
         return findings
 
+    def revise(self, outcomes: Sequence[Outcome]) -> None:
+        """Replace the last states of deliveries for the diagnosis. The detector keeps those that it has."""
+        for outcome in outcomes:
+            self.diagnosis.guard.call(Incidents.observe, outcome)
+            self._by_shard.observe(outcome)
+
     def _has_paged_as_unconnectable(self, trial: Outcome | Trial) -> bool:
         """Return True if the shard pages only for failing connects, and these explain the trial."""
         if self.diagnosis.paging.get(trial.labels.shard) != {Kind.UNCONNECTABLE}:

@@ -16,7 +16,7 @@ def stretch_of(serving: Iterable[Canary]) -> float:
     The reserve adds no heartbeats. It shares those of the planned members in its region. For example, with 3
     planned members and 3 of the reserve, each sends in every second period, and the result is 2.
     """
-    members = [canary for canary in serving if canary.member]
+    members = [canary for canary in serving if canary.member and not canary.is_at_way_in]
     regions_with_reserve = {member.region for member in members if member.is_reserve}
     sharing = [member for member in members if member.region in regions_with_reserve]
     planned = [member for member in sharing if not member.is_reserve]
@@ -72,7 +72,7 @@ class Roster:
             return [name]
         names = []
         for canary in self._canaries:
-            is_planned_member = canary.member and not canary.is_reserve
+            is_planned_member = canary.member and not (canary.is_reserve or canary.is_at_way_in)
             if is_planned_member and canary.shard == reserve.shard and canary.region == reserve.region:
                 names.append(canary.name)
         return names

@@ -3,9 +3,10 @@
 A *fact* is an observation of the fleet, such as a send or an arrival. A *finding* is a conclusion, such as a
 verdict, an alarm or a changed incident. The main path is:
 
-    facts --> Ledger --> UserWatch --> Pager --> Owner --> findings
+    facts --> Ledger --> WayInWatch --> UserWatch --> Pager --> Owner --> findings
 
     Ledger              decides what became of each heartbeat. `RemoteSenders` adds those of other agents
+    WayInWatch          holds back the failures at `public_url` that the nodes may explain
     UserWatch           holds back the failures that a single account may explain
     Pager               raises alarms, and locates the failures
     Owner               joins the failures of all parts into incidents, and keeps the open ones
@@ -92,6 +93,7 @@ from canary.judge.shard_facts import ShardFacts
 from canary.judge.text_rows import TextRows
 from canary.judge.too_few_nodes import TooFewNodes
 from canary.judge.users import UserWatch
+from canary.judge.way_in import WayInWatch, to_nodes
 from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 
@@ -160,6 +162,7 @@ class Watch:
 
         self._pager = self._make_pager(config, detection, canaries, remote_senders, routes_by_shard)
         self._detector = self._pager.detector
+        self._way_in = WayInWatch(config, self._pager.timeline)
         self._text_rows = TextRows(self._pager.diagnosis.guard, owner.failures)
         self._crashes = Crashes(self._pager.timeline)
         self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)
@@ -311,6 +314,7 @@ class Watch:
         if isinstance(fact, Attached | Withdrawn):
             self._update_routes(fact)
         self._meter.handlers(fact)
+        self._way_in.observe(fact)
         self._pager.observe(fact)
         self._users.observe(fact)
         if isinstance(fact, Detached | Stalled):
@@ -329,7 +333,7 @@ class Watch:
             self._people.observe(fact)
         elif isinstance(fact, PathMeasured):
             self._detector.observe_path(fact)
-            self._owner.paths.observe(fact)
+            self._owner.paths.observe(to_nodes(fact))
         elif isinstance(fact, MaintenanceChanged):
             self._owner.observe(fact)
             self._maintenance.observe(fact)
@@ -353,6 +357,8 @@ class Watch:
         findings += self._pass_to_pager(self._ledger.advance_all(now))
         findings += self._follow_idle_shards(now) if self._remote.is_needed else ()
         self._excuse_missing_results()
+        findings += self._pager.follow(self._users.sift(self._way_in.release(now)))
+        self._pager.revise(self._way_in.take_back(now))
         findings += self._pager.follow(self._users.release(now))
         findings += self._users.advance(now)
         while self._owner.replaced:  # failures of heartbeats that failing accounts now explain
@@ -415,8 +421,8 @@ class Watch:
         self._owner.report(self._shard_facts.added_to(failure, self._pager.timeline), news)
 
     def _pass_to_pager(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
-        """Pass findings of the ledger to the pager, except those that `UserWatch` holds back."""
-        return self._pager.follow(self._users.sift(findings))
+        """Pass findings of the ledger to the pager, except those that are held back."""
+        return self._pager.follow(self._users.sift(self._way_in.sift(findings)))
 
     def _slow_from_s(self, shard: str, route: Route) -> float:
         # `_make_pager` needs this function before the detector exists.

@@ -175,6 +175,16 @@ def untested_logins(shards: Iterable[Shard]) -> list[str]:
     return [untested_login_text(shard.name, shard.login_gap) for shard in shards if shard.login_gap]
 
 
+def untested_ways_in(shards: Iterable[Shard]) -> list[str]:
+    """Return a sentence for each shard whose test clients all bypass the address that users connect to."""
+    return [
+        f"Only the nodes of {shard.name} are tested, and no ingress or load balancer in front of them. "
+        "To test that too, set `public_url`."
+        for shard in shards
+        if shard.lists_nodes and not (shard.way_in or shard.driver.topology.is_federated)
+    ]
+
+
 def switched_off_text(name: str, reason: str, remedy: str) -> str:
     """Return a sentence without an end about a function that the chat does not offer or permit."""
     return f"{name} is switched off in the chat ({reason}); {remedy.removesuffix('.')}"

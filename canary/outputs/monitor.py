@@ -124,6 +124,7 @@ class MonitorConfig:
     on_listening: Callable[[str, int], None] = lambda host, port: None
     has_one_account: bool = False
     untested_logins: Sequence[str] = ()
+    untested_ways_in: Sequence[str] = ()
     reserve: Sequence[Canary] = ()
     port_fallback: bool = False
     """As in `[metrics]`."""
@@ -227,6 +228,7 @@ class _Measuring:
             homes=monitor.homes,
             only_shards=monitor.only_shards,
             untested_logins=monitor.untested_logins,
+            untested_ways_in=monitor.untested_ways_in,
             config=os.fsencode(monitor.ports.config or "").decode(errors="replace"),
         )
 

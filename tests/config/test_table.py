@@ -266,7 +266,7 @@ def test_a_control_target_must_be_an_address_that_accepts_connections(control: s
         (
             "[shards.east.nodes]",
             'url = "http://a"\n[shards.east.nodes]',
-            "line 8: shards.east.url: give either the front door's `url` or the `nodes`, not both",
+            "line 8: shards.east.url: beside `nodes`, write the address of the load balancer as `public_url`",
         ),
         (
             'east-1 = "http://10.0.0.1"',

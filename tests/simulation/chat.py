@@ -208,6 +208,8 @@ class World:
         self.listed: set[str] = set()
         """The addresses that every host name has."""
         self.is_resolver_down = False
+        self.is_way_in_down = False
+        """`public_url` refuses new connections. The open ones stay."""
         self._started = 0
         self.leaderless: set[str] = set()
         """Shards that accept no message, because their replicas have no quorum."""
@@ -282,9 +284,19 @@ class World:
 
     def node_of(self, canary: Canary) -> Node:
         """Return the node to which the calling task's connections for this canary go."""
+        if canary.is_at_way_in:
+            return self.through_way_in(canary)
         if (pin := PIN.get()) is None:
             return self.by_url[canary.url]
         return self.by_address.get(pin.address) or Node(pin.address, canary.shard, canary.region, up=False)
+
+    def through_way_in(self, canary: Canary) -> Node:
+        """Return one of the listed nodes that run, as a load balancer with health checks does."""
+        listed = [self.by_address[address] for address in sorted(self.listed & self.by_address.keys())]
+        nodes = [node for node in (listed if self.listed else self.nodes_of(canary.shard)) if node.up]
+        if self.is_way_in_down or not nodes:
+            return Node("way-in", canary.shard, canary.region, up=False)
+        return self.random.choice(nodes)
 
     def start_node(self, shard: str, build: Build = GOOD) -> str:
         """Add a node with a new name, and return its new address, which is listed at once."""

@@ -51,6 +51,7 @@ SAMPLES = (
     [shards.name]
     secret_file = "secret"
     nodes.name = { url = "http://a", from = { name = "http://b" } }
+    public_url = "http://a"
     [agent]
     peers = ["http://a"]
     [traces]
@@ -106,7 +107,13 @@ SAMPLES = (
 the user chooses, and keys that are read only if present. Every chosen name is `name`.
 """
 
-FIELDS = {"nodes": "entries", "from": "seen_from", "size_max": "bytes_max", "channels": "channel_count"}
+FIELDS = {
+    "public_url": "way_in",
+    "nodes": "entries",
+    "from": "seen_from",
+    "size_max": "bytes_max",
+    "channels": "channel_count",
+}
 """Keys whose field in the records has another name. By rule, the field of a duration ends in `_s`, and that
 of a secret has no `_env` or `_file`.
 """
@@ -147,6 +154,7 @@ DEFAULTS = {
     "shards.NAME.source_addresses": "chosen by the system",
     "shards.NAME.ip_version": "the one that the system prefers",
     "shards.NAME.kubernetes_service": "none",
+    "shards.NAME.public_url": "none",
     "shards.NAME.headers.NAME": "none",
     "shards.NAME.region": "the only region, or else `NAME`",
     "shards.NAME.send_from": "its `region`",

@@ -300,7 +300,8 @@ def account_names(shard: Shard, canaries: Sequence[Canary]) -> list[str]:
 
 
 def _user(shard: Shard, canary: Canary) -> str:
-    numbers = (n for n, entry in enumerate(shard.entries, 1) if canary.name.endswith(f"-at-{entry.name}"))
+    entries = enumerate(shard.all_entries, 1)
+    numbers = (n for n, entry in entries if canary.name.endswith(f"-at-{entry.name}"))
     values = {"canary": canary.name, "short": _short(canary.name), "number": str(next(numbers, 1))}
     return filled(shard.driver.description.user, values)
 

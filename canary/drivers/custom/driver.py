@@ -106,7 +106,7 @@ class CustomDriver(CustomProbes):
             await through_first(canaries, prepare_through)
             if setup or self._description.limit_header:
                 limit = await try_access(self._description, self._clients, canaries)
-                allowed = speedup_within(limit, len(self._shard.entries), self._period_s)
+                allowed = speedup_within(limit, len(self._shard.all_entries), self._period_s)
                 self.speedup_max = min(self.speedup_max, allowed)
         except (Unauthorized, WrongProtocol) as error:
             if (advice := self._advice(error, canaries[0].url)) not in str(error):

@@ -11,6 +11,8 @@ modules to the fleet.
   `seat_failures` counts the failures that keep a canary on its node.
 * `routing` leads the driver's connections there, with `preparing_node`, `session_opening` and `sessions`.
   `failures` decides which errors count.
+* `way_in` leads one canary through the shard's `public_url` instead, also beside `nodes`. It shares `wrapper`
+  with `routing`.
 * `rollout` finds out whether a rollout has disturbed a spot check.
 """
 

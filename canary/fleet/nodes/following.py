@@ -11,6 +11,8 @@ the probes. They have the same region and `entry`.
     RoutedDriver   connects to the address of the seat
     ShardMoves     moves the open sessions there
     SeatFailures   keeps a seat with failures on its node
+
+The canary at a shard's `public_url` has no seat. `WayInDriver` keeps its connections apart from the others.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -38,6 +40,7 @@ from canary.fleet.nodes.seat_failures import SeatFailures
 from canary.fleet.nodes.seats import Seating
 from canary.fleet.nodes.sessions import Occupants
 from canary.fleet.nodes.sources import node_list_of
+from canary.fleet.nodes.way_in import WayInDriver
 from canary.fleet.reserve import Reserve
 from canary.fleet.sender import ReportFact
 from canary.functions import Role
@@ -85,7 +88,7 @@ class Following:
         self._moves: list[ShardMoves] = []
         """One for each shard in `_lists`, from `start` on."""
         self._long_idle_users = _long_idle_users(plan)
-        users = [*plan.canaries, *plan.reserve, *probe_users(plan.probes)]
+        users = [user for user in (*plan.canaries, *plan.reserve, *probe_users(plan.probes)) if user.entry]
         lists_by_source: dict[tuple[str, str, int], NodeList] = {}
         for shard in map(plan.config.shard, drivers):
             if not shard.address_per_node:
@@ -100,6 +103,8 @@ class Following:
             turn_s = self._timing.of(shard.name).renew_s if takes_turns else inf
             self._route(shard, [user for user in users if user.shard == shard.name], turn_s, random)
         self._failures.restore()
+        for name in {canary.shard for canary in plan.canaries if canary.is_at_way_in} & drivers.keys():
+            self.drivers[name] = cast(Driver, WayInDriver(drivers[name], self.drivers[name]))
 
     def _route(self, shard: Shard, users: Sequence[Canary], turn_s: float, random: Random) -> None:
         """Give the users of a shard their seats, and wrap its driver so that it connects there."""
@@ -164,7 +169,9 @@ class Following:
                 all_occupants = self._occupants.values()
                 nursery.start_soon(keep_running, PART, keep_reporting, node_list, shards, all_occupants, tell)
         for shard, node_list in self._lists.items():
-            shard_clients = [client for client in clients if client.canary.shard == shard]
+            shard_clients = [
+                client for client in clients if client.canary.shard == shard and client.canary.entry
+            ]
             for client in shard_clients:
                 self._occupants[client.canary.name].clients.append(client)
             moves = ShardMoves(

@@ -21,8 +21,6 @@ NodeLeft, which does not count against the chat.
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
-from functools import partial
-from inspect import iscoroutinefunction
 from typing import Any, cast
 
 import trio
@@ -41,15 +39,14 @@ from canary.fleet.nodes.node_list import NodeList
 from canary.fleet.nodes.preparing_node import Preparation
 from canary.fleet.nodes.session_opening import handle_failed_attempt, open_session
 from canary.fleet.nodes.sessions import Occupants, RoutedHeartbeats, RoutedSignals
+from canary.fleet.nodes.wrapper import DriverWrapper
 
 PREPARATIONS = ("prepare", "prepare_probes")
 """The methods of a driver that any node can serve."""
 
 
-class RoutedDriver:
-    """Implements `Driver`, and the optional interfaces that `driver` has.
-
-    Each public async method of `driver` whose first argument is a canary, or a sequence of them, is routed.
+class RoutedDriver(DriverWrapper):
+    """Routes each session and each call of `driver`.
 
     Args:
         occupants: those of each seat, by `Canary.region` and `Canary.entry`.
@@ -64,27 +61,11 @@ class RoutedDriver:
         occupants: Mapping[tuple[str, str], Occupants],
         host: str = "",
     ) -> None:
+        super().__init__(driver)
         self._host = host or node_list.source
-        self._driver = driver
         self._node_list = node_list
         self._occupants = occupants
         self._preparation = Preparation(node_list)
-        # The driver's methods are copied to attributes, because `isinstance` with a protocol ignores
-        # `__getattr__` from Python 3.12 on.
-        for attribute in dir(driver):
-            is_passed_on = not attribute.startswith("_") and attribute not in vars(RoutedDriver)
-            if is_passed_on and callable(getattr(driver, attribute, None)):
-                setattr(self, attribute, self._routed(attribute))
-
-    def __getattr__(self, attribute: str) -> Any:
-        return getattr(self._driver, attribute)
-
-    def _routed(self, method_name: str) -> Any:
-        """Return a method of the driver. An async one is wrapped by `_prepare` or `_call`."""
-        method = getattr(self._driver, method_name)
-        if not iscoroutinefunction(method):
-            return method
-        return partial(self._prepare if method_name in PREPARATIONS else self._call, method)
 
     def _update_seat_of(self, canary: Canary) -> Occupants:
         """Bring the seats up to date with the list, and return the occupants of this canary's seat."""
@@ -106,6 +87,10 @@ class RoutedDriver:
 
     # --- calls ---------------------------------------------------------------------------------------------
 
+    async def _call(self, name: str, *arguments: Any) -> Any:
+        call = self._prepare if name in PREPARATIONS else self._call_at_node
+        return await call(getattr(self._driver, name), *arguments)
+
     async def _prepare(self, method: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         async def prepare_at(address: str) -> None:
             with self._pinning(address):
@@ -117,7 +102,7 @@ class RoutedDriver:
         # The first seat's canary will connect to its address, so a fault of that node is measured too.
         await self._preparation.try_nodes(prepare_at, preferred=first.seat.address)
 
-    async def _call(
+    async def _call_at_node(
         self, method: Callable[..., Awaitable[Any]], users: Canary | Sequence[Canary], *arguments: Any
     ) -> Any:
         """Call `method` at the address of the first user, and put the name of that node into its result."""

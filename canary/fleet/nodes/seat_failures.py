@@ -70,11 +70,11 @@ class SeatFailures:
 
     def _observe_outcome(self, outcome: Outcome) -> None:
         # A missing heartbeat is `OVERDUE` first and `MISSED` at its deadline. It is counted only once.
-        if outcome.live is Live.OVERDUE:
+        if outcome.live is Live.OVERDUE and not outcome.labels.is_through_way_in:
             self._note_failure((outcome.route.sender, outcome.route.receiver), outcome.due_at)
 
     def _observe_trial(self, trial: Trial) -> None:
-        if trial.failed is not None:
+        if trial.failed is not None and not trial.labels.is_through_way_in:
             self._note_failure((trial.route.sender, trial.route.receiver), trial.due_at)
 
     def _observe_probed(self, probed: Probed) -> None:

@@ -184,7 +184,8 @@ def _groups_with_long_sessions(plan: Plan) -> list[list[CanaryName]]:
     """Return the canaries of each shard and region that take turns in keeping a session.
 
     Some canaries have no long session, because they must keep testing new ones: the only canary of a region,
-    all canaries of a spot check or a gate, and those that are web pages in a browser.
+    all canaries of a spot check or a gate, and those that are web pages in a browser. Nor has the one at the
+    way in, which could stay on a node that the others have left.
     """
     timing = plan.config.heartbeat
     is_check_or_gate = plan.probe_rounds is not None
@@ -193,6 +194,6 @@ def _groups_with_long_sessions(plan: Plan) -> list[list[CanaryName]]:
     with_pages = {shard.name for shard in plan.config.shards if shard.driver.opens_pages}
     groups: dict[tuple[str, str], list[CanaryName]] = {}
     for canary in plan.canaries:
-        if canary.member and canary.shard not in with_pages:
+        if canary.member and not canary.is_at_way_in and canary.shard not in with_pages:
             groups.setdefault((canary.shard, canary.region), []).append(canary.name)
     return [group for group in groups.values() if len(group) > 1]

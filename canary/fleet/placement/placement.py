@@ -25,6 +25,7 @@ the judge looks for a failure that has lost its *witnesses*, the sessions on whi
 
 from collections.abc import Callable, Collection
 from functools import partial
+from itertools import count
 from math import inf
 
 import trio
@@ -52,6 +53,9 @@ HURRIED_STEP_S = 0.05
 FREQUENT_RENEWAL_S = 60.0
 """With renewals at most this far apart, an account needs no further tests of connecting."""
 
+NODE_TEST_EACH = 4
+"""In a shard with `public_url`, one in so many regular tests of connecting goes to a node directly."""
+
 
 class SessionPlacement:
     """Implements `canary.fleet.client.Placer`.
@@ -70,6 +74,7 @@ class SessionPlacement:
         self._candidate: Candidate | None = None
         """The latest one that `searches` has proposed, until its attempt has ended."""
         self._paused_until = -inf
+        self._regular_tests = count(1)
 
     def observe(self, client: Client, fact: Fact) -> None:
         """Pass on the results of attempts to connect. A `Tried` is one that was made beside a session."""
@@ -243,9 +248,12 @@ class SessionPlacement:
         """Return the connected members of the channels, in the order in which they are asked to test.
 
         They alternate, because their addresses or accounts may lead to different nodes. Behind one address,
-        frequent renewals already try each account. Then the order is fixed.
+        frequent renewals already try each account. Then the order is fixed. The way in, which users take,
+        gets most tests. The others find a node that its load balancer never gives to this client.
         """
         members = self.schedule.members()
+        is_turn_of_nodes = next(self._regular_tests) % NODE_TEST_EACH == 0
+        members.sort(key=lambda client: client.canary.is_at_way_in == is_turn_of_nodes)
         if self.occupancy.is_behind_one_address and self.occupancy.turns.renew_s <= FREQUENT_RENEWAL_S:
             members.sort(key=self.occupancy.clients.index, reverse=True)
         return members

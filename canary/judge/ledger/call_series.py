@@ -45,6 +45,11 @@ class CallSeries:
     """The latest failures in a row, held or not. The end of a session or a stall empties it."""
     kept_until: float = -inf
     """The series is forgotten after this time, unless it holds calls."""
+    refusing_s: float = field(init=False)
+    """A node behind a load balancer that refuses calls for longer does not drain."""
+
+    def __post_init__(self) -> None:
+        self.refusing_s = REFUSING * self.down_s
 
     @property
     def has_outlasted_drain(self) -> bool:
@@ -58,7 +63,7 @@ class CallSeries:
 
     def is_by_refusing_node(self, held: HeldCall) -> bool:
         """Return True for a failure at a node that refuses calls for longer than a drain explains."""
-        return bool(held.call.error) and self.reached.is_refusing(held.end.node, REFUSING * self.down_s)
+        return bool(held.call.error) and self.reached.is_refusing(held.end.node, self.refusing_s)
 
     def add_to_burst(self, failure: Tried) -> bool:
         """Record a failure. Return True if it only repeats the first of its burst, within `down_s`."""

@@ -17,7 +17,7 @@ The wait ends early once no drain can explain the failure:
 *   Attempts to connect have failed in a *streak* for longer than the wait, and no session has ended. The next
     run of the agent continues the streak, so that short scheduled runs can page too.
 *   The node is *refusing*: it is behind a load balancer, and has refused calls for `REFUSING` times `down_s`.
-    A load balancer would have stopped using a node that drains.
+    A load balancer would have stopped using a node that drains. The way in counts as such a node.
 
 To judge a further kind of call, give it an `Aspect`, a `Kind` with a weight, and an entry in `CALL_RULES`.
 """
@@ -41,7 +41,7 @@ from canary.events import (
 )
 from canary.events.fleet_memory import Refusals
 from canary.judge.ledger.call_places import CallPlaces
-from canary.judge.ledger.call_series import CallSeries, HeldCall, RefusalMemory
+from canary.judge.ledger.call_series import REFUSING, CallSeries, HeldCall, RefusalMemory
 from canary.judge.ledger.failing_reads import FailingReads
 from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.reached import FailureStreak
@@ -83,6 +83,7 @@ class CallJudge:
     ) -> None:
         self._presences = presences
         self._down_s = defaultdict(lambda: down_s, own_down_s)
+        self._usual_down_s = down_s
         self._series: dict[tuple[str, Aspect], CallSeries] = {}
         """The recent calls by shard and aspect, which is connect or read. Only kept after a failure."""
         self._places = CallPlaces(presences)
@@ -129,9 +130,11 @@ class CallJudge:
         held = HeldCall(call, self._places.end_of(call, presence))
         shard = presence.canary.shard
         series = self._series.setdefault((shard, call.aspect), CallSeries(self._down_s[shard]))
+        if presence.canary.is_at_way_in:  # a shard's longer time is for the lag of its list of nodes
+            series.refusing_s = min(series.refusing_s, REFUSING * self._usual_down_s)
         series.streak = series.streak.after(call, series.down_s)
         series.kept_until = call.at + max(series.down_s, GAP_MAX_S)
-        if presence.canary.is_balanced:
+        if presence.canary.is_balanced or presence.canary.is_at_way_in:
             series.reached.observe(call, held.end.node)
         series.held.append(held)
 
@@ -146,7 +149,7 @@ class CallJudge:
             return [self._trial(held)]
         # Only a member of the channels shows that a node accepts calls. Another canary opens no channel, so
         # it may connect where no user can.
-        if presence.canary.is_balanced and presence.canary.member:
+        if (presence.canary.is_balanced and presence.canary.member) or presence.canary.is_at_way_in:
             series.reached.observe(call, held.end.node)
         if series.held:
             series.held.append(held)

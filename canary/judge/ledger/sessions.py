@@ -83,6 +83,7 @@ class Sessions:
         self._ends_at: dict[float, float] = {}
         """When the present period of each length ends. `period_ends_at` is the earliest."""
         self._down_s = {shard: own_down_s.get(shard, down_s) for shard in self._serving}
+        self._usual_down_s = down_s
         self.rollouts = defaultdict[str, Rollouts](Rollouts)
         """By shard."""
 
@@ -235,7 +236,11 @@ class Sessions:
         if ended is not None:
             may_be_due_to_stall = ended.at <= self.stalled_at + AFTERMATH_S
             return not may_be_due_to_stall
-        return self._absent_s(presence, now) > self._down_s[presence.canary.shard]
+        canary = presence.canary
+        down_s = self._down_s[canary.shard]
+        if canary.is_at_way_in:  # a shard's longer time is for the lag of its list of nodes
+            down_s = min(down_s, self._usual_down_s)
+        return self._absent_s(presence, now) > down_s
 
     def _is_shard_down(self, presences: list[Presence], now: float) -> bool:
         """Return True if all of several nodes have been down for half of `down_s`.

@@ -75,6 +75,7 @@ def _delivery_place(incident: Incident) -> Place:
         down=down,
         lost=lost,
         others_work=False,
+        is_way_in=False,
         refuses_logins=any(_is_refused_login(row) for row in rows),
     )
     return replace(place, working=_working_nodes(incident, rows, place))

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     ASPECTS,
+    WAY_IN,
     FailingUsers,
     Kind,
     LostNode,
@@ -61,6 +62,8 @@ class Place(Struct, frozen=True):
     """True if the nodes of `down` answer, and refuse the login."""
     has_unnamed_end: bool = False
     """True if only the senders' or only the receivers' nodes have names, so that paths may be untested."""
+    is_way_in: bool = False
+    """True if each failed test has gone through the shard's `public_url`, so that the nodes work."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -98,9 +101,16 @@ def scope_place(
         has_rivals=any(len(explanations(rule)) > 1 for rule in rules),
         pattern=pattern,
         has_unnamed_end=names_only_one_end and topology.is_balanced,
+        is_way_in=_is_at_way_in(scope, rows),
     )
     explains_all_rows = all(_explains_row(place, kind, row) for row in rows if row.hurts)
     return replace(place, others_work=explains_all_rows and _works_outside(scope, place))
+
+
+def _is_at_way_in(scope: Scope, rows: Sequence[ResultRow]) -> bool:
+    in_scope = [(WAY_IN,) in (rule.sender_nodes, rule.receiver_nodes) for rule in scope.rules]
+    in_rows = (WAY_IN in pair for row in rows if row.hurts for pair in row.node_pairs)
+    return bool(in_scope) and all(in_scope) and all(in_rows)
 
 
 def _is_in_pattern(rule: Rule, pattern: Pattern | None) -> bool:

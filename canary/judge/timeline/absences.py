@@ -104,7 +104,9 @@ def outages(timeline: Timeline, shards: Collection[str], now: float) -> tuple[Ou
 
 def _outage(timeline: Timeline, shard: str, now: float) -> Outage | None:
     absent = absent_since(timeline, [shard])
-    node_of = {canary.name: timeline.last_node_of(canary.name) for canary in timeline.serving(shard)}
+    on_nodes = (canary for canary in timeline.serving(shard) if not canary.is_at_way_in)
+    node_of = {canary.name: timeline.last_node_of(canary.name) for canary in on_nodes}
+    absent = {canary: at for canary, at in absent.items() if canary in node_of}
     nodes = set(node_of.values())
     up = {node for canary, node in node_of.items() if canary not in absent}
 

@@ -96,7 +96,8 @@ class BuildHistory:
         A load balancer may have moved all canaries away from a node that still runs. So the build of a node
         also counts if the node has not closed its last session, and was seen after `seen_from_at`.
         """
-        builds = {self._build_of.get(canary.name, UNKNOWN) for canary in self._serving(shard)}
+        on_nodes = (canary for canary in self._serving(shard) if not canary.is_at_way_in)
+        builds = {self._build_of.get(canary.name, UNKNOWN) for canary in on_nodes}
         if shard in self._balanced:
             for node in self._nodes[shard].values():
                 if node.seen_at > max(node.closed_at, seen_from_at) and node.build not in NO_NAMES:

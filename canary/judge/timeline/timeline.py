@@ -22,6 +22,7 @@ from math import inf
 
 from canary.events import (
     UNKNOWN,
+    WAY_IN,
     Aspect,
     Attached,
     Canary,
@@ -184,7 +185,7 @@ class Timeline:
     def connected_nodes(self, shard: str) -> list[ConnectedNode]:
         oldest_first = sorted(self.open_sessions(shard), key=lambda session: session.at)
         builds = {session.node: session.build for session in oldest_first}
-        return [ConnectedNode(node, builds[node]) for node in sorted(builds.keys() - {UNKNOWN})]
+        return [ConnectedNode(node, builds[node]) for node in sorted(builds.keys() - {UNKNOWN, WAY_IN})]
 
     def was_last_used_before(self, shard: str, name: str, before_at: float) -> bool:
         """Return True if the canaries stopped using a node before this time. The node may still run."""
@@ -291,7 +292,7 @@ class Timeline:
         return any(self.canaries[session.canary].member for session in sessions)
 
     def _note_sign_of_life(self, canary: Canary, fact: Attached, ended_gap: Gap | None) -> None:
-        if fact.node in NO_NAMES:
+        if fact.node in NO_NAMES or canary.is_at_way_in:
             return
         if canary.is_balanced:
             self.lives.note_answer(canary.shard, fact.node, fact.at)
@@ -319,7 +320,7 @@ class Timeline:
     def _note_sign_of_stop(self, gap: Gap, fact: Detached, has_ended_session: bool) -> None:
         """Pass a closed session or a failed attempt to `lives`, if its node has no session left."""
         shard, node = gap.canary.shard, self._last_nodes[gap.canary.name]
-        if node in NO_NAMES or self._has_session(shard, node):
+        if node in NO_NAMES or gap.canary.is_at_way_in or self._has_session(shard, node):
             return
         if has_ended_session and gap.is_closed_by_chat:
             self.lives.note_closed(shard, node, fact.at, fact.is_orderly)

@@ -26,6 +26,10 @@ WORDS = {
     Remedy.RENEW_CERTIFICATE: "check the chat's certificate: its dates, names and issuer",
     Remedy.CHECK_DNS: "check the DNS records of the chat's name",
     Remedy.CHECK_PODS: "check the chat's number of replicas, and the events and readiness checks of its pods",
+    Remedy.CHECK_WAY_IN: (
+        "check the ingress or load balancer, and where it sends clients: "
+        "in Kubernetes, the selector and `targetPort` of the Service"
+    ),
     Remedy.CHECK_RATE_LIMIT: "check the rate limits of the chat and its proxy",
     Remedy.SLOW_DOWN: "if this rate limit is intended, give canary a longer `period`; else check the limiter",
     Remedy.CHECK_LOGIN: "check the chat's login service, and whether canary's secret was changed",

@@ -30,6 +30,7 @@ from canary.events import (
     Unobserved,
 )
 from canary.functions import TEXT
+from canary.judge.place.incident_place import incident_place
 from canary.judge.place.suspects import (
     described_parts,
     is_down,
@@ -114,6 +115,10 @@ def _regions_clause(scope: Scope) -> str:
 def _symptom(incident: Incident) -> str:
     is_over = incident.has_stopped
     match subject := incident.subject:
+        case FailingDelivery() if incident_place(incident).is_way_in:
+            row = incident_leading_row(incident)
+            fails = with_code(in_tense("the way in [fails|failed]", is_over), row.code if row else None)
+            return fails + in_tense(", and the nodes [work|worked]", is_over)
         case FailingDelivery():
             return rows_symptom(result_rows(incident), incident.kind, is_over)
         case FailingFunction():

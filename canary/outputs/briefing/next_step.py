@@ -77,6 +77,7 @@ STEPS = (
     ),
     _error_step(ErrorClass.CERTIFICATE, Remedy.RENEW_CERTIFICATE),
     _error_step(ErrorClass.NAME_NOT_FOUND, Remedy.CHECK_DNS),
+    Step("the way in fails, and the nodes work", Remedy.CHECK_WAY_IN, conditions.fails_at_way_in),
     Step(
         "the failing nodes got a suspect build",
         Remedy.ROLL_BACK,

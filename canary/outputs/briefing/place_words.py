@@ -49,6 +49,10 @@ _COUNTS = {2: "two", 3: "three", 4: "four"}
 
 def place_text(place: Place, is_over: bool, with_builds: bool = True) -> str:
     """Return the line that begins with `Where:`. It is empty if no place was measured."""
+    if place.is_way_in:
+        return in_tense(
+            "Where: at the public address. Clients on the nodes themselves [work|worked].", is_over
+        )
     failing = sentences(
         _pattern_text(place.pattern, is_over) if place.pattern else "",
         _users_text(place.users, is_over) if place.users else "",

@@ -7,7 +7,7 @@ that have something in common. A place `has_rivals` if another explanation fits 
 
 from collections.abc import Sequence
 
-from canary.events import Activity, ErrorClass, Form, Kind, PathFinding, Unobserved
+from canary.events import WAY_IN, Activity, ErrorClass, Form, Kind, PathFinding, Unobserved
 from canary.functions import TEXT
 from canary.judge.place.failing_paths import FailingPaths
 from canary.outputs.briefing.advice import NEW_NODES, Findings
@@ -84,6 +84,11 @@ def _failing_region(paths: FailingPaths) -> str:
     return "other regions" if paths.same_region == "no" else ""
 
 
+def fails_at_way_in(findings: Findings) -> bool:
+    # A later step has better advice for a rate limit, wherever that is.
+    return findings.place.is_way_in and findings.error_class is not ErrorClass.RATE_LIMIT
+
+
 # --- single nodes -------------------------------------------------------------------------------------------
 
 
@@ -109,6 +114,8 @@ def nodes_to_take_out(findings: Findings) -> Names:
     """Return the faulty nodes if they are certain, still get clients, and others can serve these instead."""
     place = findings.place
     if findings.function != TEXT or findings.topology.is_federated or place.has_rivals:
+        return None
+    if WAY_IN in place.nodes:
         return None
     if not set(place.nodes).isdisjoint(findings.unreached):  # the load balancer sends no test client there
         return None

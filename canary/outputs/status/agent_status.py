@@ -269,6 +269,8 @@ class AgentStatus(Struct, frozen=True):
     accept that. `state` is then not `ok`."""
     untested_logins: tuple[str, ...] = ()
     """A sentence for each shard on which logging in is not tested, with the reason."""
+    untested_ways_in: tuple[str, ...] = ()
+    """A sentence for each shard whose nodes are listed, and that has no `public_url`."""
 
     @property
     def place(self) -> str:
@@ -309,6 +311,7 @@ class AgentStatus(Struct, frozen=True):
             *acknowledged,
             *self.untested,
             *self.untested_logins,
+            *self.untested_ways_in,
         ]
 
 
@@ -364,6 +367,7 @@ class AgentFacts:
     added_routes: int = 0
     """Those of the reserve that is in service, which `routes` lacks."""
     untested_logins: Sequence[str] = ()
+    untested_ways_in: Sequence[str] = ()
 
 
 def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str) -> AgentStatus:
@@ -432,6 +436,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         untested=(*(one_line(warning_text(gap)) for gap in lasting_gaps), *vacancies),
         lacks_nodes=lacks_nodes,
         untested_logins=(*about.untested_logins, *state.probes.untested(state.now, incidents)),
+        untested_ways_in=tuple(about.untested_ways_in),
         **vars(about.coordination),
     )
 

@@ -79,6 +79,7 @@ def exceeded_limit(status: AgentStatus) -> str:
             len(status.maintenance)
             + len(status.untested)
             + len(status.untested_logins)
+            + len(status.untested_ways_in)
             + len(status.failing_parts),
             ITEMS_MAX,
         ),

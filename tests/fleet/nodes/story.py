@@ -30,6 +30,7 @@ from canary.events import (
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
+from canary.outputs.briefing import Briefing, briefing
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, Build
 from tests.simulation.chat import Chat, World
@@ -71,8 +72,14 @@ class ChatWithUsers(Chat):
 
     refused = banned = ""
 
+    def __init__(self, *arguments) -> None:
+        super().__init__(*arguments)
+        self.connections = Counter[str]()
+        """The attempts of each account."""
+
     def _check_ban(self, canaries) -> None:
-        if self.banned in (PIN.get().address, *(canary.name for canary in canaries)):
+        pin = PIN.get()
+        if self.banned in (pin and pin.address, *(canary.name for canary in canaries)):
             raise Unauthorized("HTTP 401", "correct the secret")
 
     async def prepare(self, canaries) -> None:
@@ -86,6 +93,7 @@ class ChatWithUsers(Chat):
         await trio.lowlevel.checkpoint()
 
     async def admit(self, canary):
+        self.connections[canary.name] += 1
         self._check_ban([canary])
         if canary.name == self.refused:
             raise AttachError("HTTP 500")
@@ -107,6 +115,11 @@ class Story:
         """Return the last state of the only incident."""
         (incident,) = {event.incident.id: event.incident for event in self.of(IncidentChanged)}.values()
         return incident
+
+    def briefings(self) -> list[Briefing]:
+        """Return the words for each state of the only incident."""
+        self.incident()
+        return [briefing(event.incident) for event in self.of(IncidentChanged)]
 
     def node_of(self, canary: str) -> str:
         return next(event.node for event in reversed(self.of(Attached)) if event.canary == canary)
@@ -138,19 +151,24 @@ def play(
     memory: FleetMemory | None = None,
     before: Callable[[World], None] = lambda world: None,
     period_s: float = 2.0,
+    seed: int = 1,
 ) -> Story:
     """Run three canaries until `script` returns, which begins after 3 s, or until they have sent `beats`
     heartbeats.
 
     The name lists `nodes` that work, and the addresses `dead`. `line` is added to the shard's table. `before`
     is called before the start. Tests for false alarms set `period_s` to 1, since more heartbeats then meet
-    each gap.
+    each gap. A `line` that begins with `nodes` takes the place of `url` and `address_per_node`.
     """
-    config = with_period(config_with(f'url = "http://chat"\n{line}'), period_s)
+    if not line.startswith("nodes"):
+        config = config_with(f'url = "http://chat"\n{line}')
+    else:
+        config = parse(CONFIG.replace("address_per_node = true", line), {"SECRET": "s" * 32}, str, Drivers())
+    config = with_period(config, period_s)
     clock, stories = VirtualClock(), list[Story]()
 
     async def main() -> None:
-        world, plan = World(config, Random(1), clock), make_plan(config, Random(1))
+        world, plan = World(config, Random(seed), clock), make_plan(config, Random(seed))
         stories.append(story := Story(world, [world.start_node("chat") for _ in range(nodes)]))
         world.listed.update(dead)
         world.chats["chat"] = ChatWithUsers(world, config.shards[0])
@@ -165,7 +183,7 @@ def play(
             spare_users=plan.spare_users,
         )
         record = EventHandlers(dict.fromkeys(RECORDED, story.events.append))
-        fleet = Fleet(plan, world.chats, watch, [record], Random(1), "e1", offset_s, world, beats=beats)
+        fleet = Fleet(plan, world.chats, watch, [record], Random(seed), "e1", offset_s, world, beats=beats)
         fleet.say, fleet.memory = story.said.append, memory or FleetMemory()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_fleet, fleet)
@@ -174,5 +192,5 @@ def play(
             if beats is None:
                 nursery.cancel_scope.cancel()
 
-    run_seeded(1, clock, main)
+    run_seeded(seed, clock, main)
     return stories[0]

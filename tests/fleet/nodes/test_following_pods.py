@@ -20,61 +20,17 @@ from canary.events import (
     PathState,
 )
 from canary.fleet.nodes import Following
-from canary.fleet.nodes.kubernetes_api import Endpoint, EndpointSlice, Metadata, SliceList, Target, WrongSetup
-from canary.fleet.nodes.node_list import SourceFailed
+from canary.fleet.nodes.kubernetes_api import WrongSetup
 from canary.fleet.reserve import Reserve
 from canary.judge.coverage import why_not_green
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.advice import Remedy
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT
-from tests.fleet.nodes.story import CONFIG, Story, config_with, play
+from tests.fleet.nodes.simulated_api import KEY, play_pods
+from tests.fleet.nodes.story import CONFIG, config_with
 from tests.simulation.chat import World
 from tests.simulation.clock import VirtualClock
-
-KEY = 'kubernetes_service = "chat/nodes"'
-
-
-class SimulatedApi:
-    """Lists the addresses of `world`. The pod at 10.0.0.1 is `chat-1`, unless `names` has another name."""
-
-    prefers_ipv6 = False
-    world: World
-
-    def __init__(self) -> None:
-        self.names: dict[str, str] = {}
-        self.is_down = False
-
-    def _slice(self) -> EndpointSlice:
-        if self.is_down:
-            raise SourceFailed("the Kubernetes API does not list the pods")
-        endpoints = []
-        for address in sorted(self.world.listed):
-            name = self.names.get(address, f"chat-{address.rpartition('.')[2]}")
-            endpoints.append(Endpoint([address], target_ref=Target("Pod", name)))
-        return EndpointSlice(Metadata("nodes-abcde"), "IPv4", endpoints)
-
-    async def list(self) -> SliceList:
-        return SliceList(Metadata(), [self._slice()])
-
-    async def check_watch(self, version) -> None:
-        self._slice()
-
-    async def watch(self, version, take) -> None:
-        while True:
-            await trio.sleep(0.2)
-            take(self._slice(), False)
-
-
-@pytest.fixture
-def api(monkeypatch) -> SimulatedApi:
-    simulated = SimulatedApi()
-    monkeypatch.setattr("canary.fleet.nodes.pods.SliceApi", lambda name: simulated)
-    return simulated
-
-
-def play_pods(api: SimulatedApi, script, **options) -> Story:
-    return play(script, line=KEY, before=lambda world: setattr(api, "world", world), **options)
 
 
 def test_a_rollout_whose_pods_close_before_the_api_shows_it_is_silent_and_names_the_pods(api):
