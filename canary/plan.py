@@ -22,6 +22,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from math import ceil, inf
 from random import Random
+from zlib import crc32
 
 from msgspec import structs
 
@@ -355,7 +356,10 @@ def shape_of(canary: CanaryName, seq: int, channels: Sequence[str]) -> Shape:
     # fall into different periods.
     start, number = sum(canary.encode()), len(channels)
     place = seq + start
-    size, text = "large" if place % 7 in (0, 3) else "small", "unicode" if place % 3 == 0 else "ascii"
+    size = "large" if place % 7 in (0, 3) else "small"
+    # A fault that returns every 3, 30 or 60 s would meet the same text each time, and be blamed on it. So the
+    # order within each three heartbeats varies, in a way that other agents can compute.
+    text = "unicode" if (place + crc32(b"%d" % (seq // 3))) % 3 == 0 else "ascii"
     # 47 of 61 heartbeats move on to the next channel. With these primes a channel does not keep its size or
     # text from lap to lap.
     turn = place % 5 >= 3 if number == 2 else (seq * 47 // 61 + start * number // 3) % number

@@ -335,16 +335,29 @@ def test_a_sequence_of_message_shapes_has_the_same_share_of_each_feature_whereve
     rota = shapes(sender, start)
     assert sum(shape.channel == CHANNELS[1] for shape in rota) == ROTA * 2 // 5
     assert sum(shape.size == "large" for shape in rota) == ROTA * 2 // 7
-    assert sum(shape.text == "unicode" for shape in rota) == ROTA // 3
+    assert sum(shape.text == "unicode" for shape in rota) == pytest.approx(ROTA // 3, abs=1)
+
+
+@pytest.mark.parametrize("sender", SENDERS[:3])
+def test_each_three_heartbeats_have_one_with_unicode(sender):
+    texts = [shape.text for shape in shapes(sender)]
+    assert all(texts[seq : seq + 3].count("unicode") == 1 for seq in range(0, ROTA, 3))
+
+
+@pytest.mark.parametrize("every", [2, 3, 6, 15, 30, 60, 105])
+def test_a_fault_that_returns_at_an_interval_meets_each_text_in_its_share(every):
+    for first in range(3):
+        texts = [shape_of(SENDERS[0], first + every * turn, CHANNELS).text for turn in range(300)]
+        assert texts.count("unicode") / len(texts) == pytest.approx(1 / 3, abs=0.09)
 
 
 def test_every_combination_of_message_features_occurs_and_the_features_are_independent():
-    rota = shapes(SENDERS[0])
+    rota = [shape_of(SENDERS[0], seq, CHANNELS) for seq in range(100 * ROTA)]
     for channel, size, text in product(CHANNELS, ("small", "large"), ("ascii", "unicode")):
-        expected = ROTA
+        expected = len(rota)
         for feature, value in (("channel", channel), ("size", size), ("text", text)):
-            expected = expected * sum(getattr(shape, feature) == value for shape in rota) / ROTA
-        assert rota.count(Shape(channel, size, text)) == expected > 0
+            expected = expected * sum(getattr(shape, feature) == value for shape in rota) / len(rota)
+        assert rota.count(Shape(channel, size, text)) == pytest.approx(expected, rel=0.1)
 
 
 def test_senders_next_to_each_other_send_large_heartbeats_in_different_rounds():
@@ -355,7 +368,7 @@ def test_senders_next_to_each_other_send_large_heartbeats_in_different_rounds():
 
 def test_a_heartbeat_of_any_shape_can_be_overtaken_on_its_channel():
     """Each heartbeat can be swapped with the next one, also if only every second one is."""
-    rota = shapes(SENDERS[0]) * 2
+    rota = [shape_of(SENDERS[0], seq, CHANNELS) for seq in range(4 * ROTA)]
     for parity in (0, 1):
         pairs = zip(rota[parity::2], rota[parity + 1 :: 2], strict=False)
         overtaken = {first for first, second in pairs if first.channel == second.channel}

@@ -39,7 +39,7 @@ REFUSED_PAUSE_S = 900.0
 """The pause after the refusal of an account."""
 
 SWAP_CHANCE = 0.1
-"""The chance that the second canary of the rotation sends before the first. Channel, size and text vary in
+"""The chance that the second canary of the rotation sends before the first. Channel and size vary in
 a fixed cycle, so with a fixed rotation a node could always get the same ones."""
 
 
