@@ -107,8 +107,8 @@ sim-cut-off: .venv/ready ## simulate a node that is cut off behind a load balanc
 sim-limits: .venv/ready ## simulate agents that share a connection limit, with 500 seeds; SEEDS=n sets their number, NO_KEY=1 omits `canaries`
 	@$(BIN)/python -m tests.simulation.whole --limits $(or $(SEEDS),500) $(if $(NO_KEY),--no-key)
 
-sim-incidents: .venv/ready ## count the wrong alerts in 300 generated incidents; SEEDS=n sets their number, SEED=n shows one
-	@$(BIN)/python -m tests.simulation.incidents $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),300))
+sim-incidents: .venv/ready ## count the wrong alerts in 300 generated incidents; SEEDS=n sets their number, SEED=n shows one, KIND=hard plays others
+	@$(BIN)/python -m tests.simulation.incidents --kind $(or $(KIND),plain) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),300))
 
 sim-week: .venv/ready ## simulate whole agents for a week with a deploy every hour, and check that they do not grow
 	@$(BIN)/python -m tests.simulation.whole --days 7

@@ -9,22 +9,23 @@ import gc
 import json
 from argparse import ArgumentParser
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 from time import process_time
 
 import canary
+from tests.simulation.incidents.courses import KINDS, draw_kind
 from tests.simulation.incidents.oracle import ASPECTS, WRONG, findings
 from tests.simulation.incidents.play import Played, play
-from tests.simulation.incidents.script import draw
 
 Results = dict[str, dict[str, list[str]]]
 """The findings by seed and aspect."""
 
 
-def judge(seed: int, prints_story: bool = False) -> dict[str, list[str]]:
+def judge(kind: str, seed: int, prints_story: bool = False) -> dict[str, list[str]]:
     gc.set_threshold(100_000, 50, 100)
     began_s, found = process_time(), dict[str, list[str]]()
-    played = play(draw(seed), seed)
+    played = play(draw_kind(kind, seed), seed)
     for aspect, text in findings(played):
         found.setdefault(aspect, []).append(text)
     if prints_story:
@@ -41,9 +42,11 @@ def print_story(played: Played) -> None:
         (one.at, f"{one.stage} {one.subject} {one.headline}\n        {one.data['description']}")
         for one in played.messages
     ]
+    entries += [(at, f"## the agent {played.script.agent}") for at in played.disturbed_at]
     for fault in played.faults:
         name = f"## {fault.activity} {fault.how}"
         entries += [(one.from_at, f"{name}: {one.share:.0%}, {sorted(one.nodes)}") for one in fault.stages]
+        entries += [(one.from_at, f"{name} is now {one.activity} {one.how}") for one in fault.later_phases]
         entries.append((fault.until_at, f"{name} is repaired"))
     print(*played.said, *(f"{at:7.1f} {text}" for at, text in sorted(entries)), sep="\n")
 
@@ -71,6 +74,9 @@ def main() -> int:
     which.add_argument("--seeds", type=int, help="play so many seeds")
     which.add_argument("--seed", type=int, help="play this seed, and print the truth and the messages")
     which.add_argument("--compare", type=Path, nargs=2, metavar=("OLDER", "NEWER"), help="files of --save")
+    parser.add_argument(
+        "--kind", choices=["plain", *KINDS, "hard"], default="plain", help="hard is any kind but plain"
+    )
     parser.add_argument("--first", type=int, default=1, help="the first seed")
     parser.add_argument("--only", default="", help="skip the seeds whose script lacks this text")
     parser.add_argument("--jobs", type=int, default=1, help="the number of processes")
@@ -80,12 +86,12 @@ def main() -> int:
         return compare(*(json.loads(path.read_text()) for path in chosen.compare))
     print(f"judging {Path(canary.__file__).parent}", flush=True)
     if chosen.seed is not None:
-        judge(chosen.seed, prints_story=True)
+        judge(chosen.kind, chosen.seed, prints_story=True)
         return 0
     drawn = range(chosen.first, chosen.first + chosen.seeds)
-    seeds = [seed for seed in drawn if chosen.only in str(draw(seed))]
+    seeds = [seed for seed in drawn if chosen.only in str(draw_kind(chosen.kind, seed))]
     with ProcessPoolExecutor(chosen.jobs) as pool:
-        results = dict(zip(map(str, seeds), pool.map(judge, seeds), strict=True))
+        results = dict(zip(map(str, seeds), pool.map(partial(judge, chosen.kind), seeds), strict=True))
     print(summary(results))
     if chosen.save:
         chosen.save.write_text(json.dumps(results))

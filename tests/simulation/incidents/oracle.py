@@ -6,23 +6,21 @@ versions are comparable only under the same ones.
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 from math import sqrt
 from typing import NamedTuple
 
-from tests.simulation.incidents import published
+from tests.simulation.incidents import published, rules
 from tests.simulation.incidents.chat import BAD_BUILD, BORN_WALL, DELAYS_S
 from tests.simulation.incidents.play import Played
 from tests.simulation.incidents.published import Message
+from tests.simulation.incidents.rules import LAG_S, TIME_ERROR_S
 from tests.simulation.incidents.script import SAMPLED, Fault, Script, Stage
 
-WRONG = ("missed", "headline", "share", "place", "change", "duration")
+WRONG = ("missed", "headline", "share", "place", "change", "duration", "early", "times")
 """An incident is wrong if it has a finding of one of these aspects."""
-ASPECTS = (*WRONG, "harm", "surfaces", "noise", "bug")
+ASPECTS = (*WRONG, "count", "harm", "surfaces", "noise", "bug")
 
-LAG_S = 20.0
-"""For so long after a change, a message may describe the time before it."""
-TIME_ERROR_S = 10.0
-"""Of the onset, and of the end."""
 SHARE_ERROR, RELATIVE_ERROR = 0.05, 0.2
 """A share may be off by the larger of these, and a latency by the second."""
 CHANCE_ERROR_MAX = 0.25
@@ -36,6 +34,8 @@ UNLOCATED = ("history", "timed out")
 HEADLINES = {
     ("connect", "refused"): "new connections fail",
     ("connect", "timed out"): "new connections fail",
+    ("connect", "limited"): "new connections fail",
+    ("session", "cut"): "connections|disconnected",
     ("login", "refused"): "(new connections|logins) fail",
     ("login", "timed out"): "(new connections|logins) fail",
     ("send", "refused"): "sends fail",
@@ -68,7 +68,7 @@ def findings(played: Played) -> Iterator[Finding]:
         own = [alert for alert in alerts.values() if _fault_of(alert[0], played.faults) is fault]
         yield from _of_fault(fault, own, played)
     for message in played.messages:
-        yield from (Finding("harm", text) for text in _harmful_step(message, played.faults))
+        yield from (Finding("harm", text) for text in rules.harmful_advice(message, played.faults))
     yield from (Finding("surfaces", text) for text in _disagreements(played))
 
 
@@ -79,7 +79,12 @@ def _fault_of(first: Message, faults: list[Fault]) -> Fault:
 
 
 def _describes(message: Message, fault: Fault) -> bool:
-    return bool(re.search(HEADLINES[fault.activity, fault.how], message.headline))
+    """Any phase so far may be the title, but a slowdown gives way to a later failure, and in the end."""
+    phases = [phase for phase in fault.phases if phase.from_at <= message.at] or fault.phases[:1]
+    rivals = phases if message.stage == "RESOLVED" else phases[-1:]
+    if any(phase.how != "slow" and phase.from_at < message.at - LAG_S for phase in rivals):
+        phases = [phase for phase in phases if phase.how != "slow"]
+    return any(re.search(HEADLINES[phase.activity, phase.how], message.headline) for phase in phases)
 
 
 def _of_fault(fault: Fault, alerts: list[list[Message]], played: Played) -> Iterator[Finding]:
@@ -92,20 +97,29 @@ def _of_fault(fault: Fault, alerts: list[list[Message]], played: Played) -> Iter
     standing = ([message for message in failing if message.at <= fault.repair_at] or failing[:1])[-1]
     ends = [message for message in messages if message.stage == "RESOLVED"]
     texts = {
-        "headline": _headline(fault, failing + ends),
+        "headline": _headline(fault, failing + ends, standing),
         "share": _share(fault, failing, standing, ends),
         "place": _place(fault, failing + ends, standing, played.script),
         "change": _change(fault, failing, standing),
         "duration": _duration(fault, alerts),
+        "early": rules.early_good_news(fault, messages),
+        "times": (text for alert in alerts for text in rules.other_times(alert)),
+        "count": rules.surplus_messages(fault, messages),
         "noise": _noise(fault, messages, played.script),
     }
     yield from (Finding(aspect, text) for aspect, found in texts.items() for text in found)
 
 
-def _headline(fault: Fault, messages: list[Message]) -> Iterator[str]:
+def _headline(fault: Fault, messages: list[Message], standing: Message) -> Iterator[str]:
     for message in messages:
         if message.at < fault.from_at or not _describes(message, fault):
             yield f"{message}: {message.headline}"
+    if fault.later_phases and not _describes(replace(standing, at=fault.repair_at), fault):
+        yield f"no message follows the change after {standing}: {standing.headline}"
+    if fault.age_s:
+        stated = re.findall(r"(\d+(?:\.\d)?) s\b", f"{standing.headline} {standing.data['description']}")
+        if not any(abs(float(seconds) - fault.age_s) <= 0.1 * fault.age_s for seconds in stated):
+            yield f"{standing} lacks the age of {fault.age_s:g} s"
     if true_s := DELAYS_S.get(fault.how):
         texts = (f"{message.headline} {message.leading_row.get('text')}" for message in messages)
         stated = re.findall(r"(\d+\.\d) s", " ".join(texts))
@@ -125,7 +139,8 @@ def _share(fault: Fault, failing: list[Message], standing: Message, ends: list[M
         reported = [stage for stage in fault.stages if 1.5 * stage.share > last.share]
         yield from _other_share(f"after the growth, {standing} still", standing, fault, reported)
     for message in ends[-1:]:
-        worst = [stage for stage in fault.stages if stage.share >= last.share]
+        peak = max(stage.share for stage in (last, *fault.lasting_stages))
+        worst = [stage for stage in fault.stages if stage.share >= peak]
         yield from _other_share(str(message), message, fault, worst)
 
 
@@ -183,29 +198,24 @@ def _change(fault: Fault, failing: list[Message], standing: Message) -> Iterator
     elif fault.activity not in ("connect", "login"):  # only a session shows the build
         if BAD_BUILD not in standing.briefing["changed"]:
             yield f"{standing} lacks the deploy"
-        elif _advice(standing) != ("roll-back", {BAD_BUILD}) and (fault.activity, fault.how) != UNLOCATED:
+        elif standing.advice != ("roll-back", {BAD_BUILD}) and (fault.activity, fault.how) != UNLOCATED:
             yield f"{standing} lacks the rollback"
-
-
-def _advice(message: Message) -> tuple[str, set[str]]:
-    advice = message.briefing.get("advice")
-    return (advice["action"], set(advice["names"])) if advice else ("", set())
 
 
 def _duration(fault: Fault, alerts: list[list[Message]]) -> Iterator[str]:
     if len(alerts) > 1:
         yield f"{len(alerts)} alerts for {fault.activity} {fault.how}"
         return
-    *earlier, last = alerts[0]
-    early = (one for one in (*earlier, last) if one.stage in ("RECOVERING", "RESOLVED"))
-    yield from (f"{message} is before the repair" for message in early if message.at < fault.repair_at)
+    last = alerts[0][-1]
     if last.stage != "RESOLVED":
         yield "it is not resolved"
         return
+    if last.at < fault.repair_at and not last.is_good_news:
+        yield f"it is closed at {last.at:.0f} s, before the repair"
     from_at, until_at = last.wall("onset") - BORN_WALL, last.wall("last_failure") - BORN_WALL
     is_too_long = from_at < fault.from_at - TIME_ERROR_S or until_at > fault.until_at + TIME_ERROR_S
     is_too_short = from_at > fault.from_at + TIME_ERROR_S or until_at < fault.repair_at - TIME_ERROR_S
-    is_seldom_met = fault.activity in SAMPLED or fault.is_deployed
+    is_seldom_met = fault.is_deployed or any(phase.activity in SAMPLED for phase in fault.phases)
     is_lower_bound = is_seldom_met and re.search("or longer|at least", last.headline)
     if is_too_long or (is_too_short and not is_lower_bound):
         yield f"{from_at:.0f} to {until_at:.0f} s, for {fault.from_at:.0f} to {fault.until_at:.0f} s"
@@ -213,22 +223,13 @@ def _duration(fault: Fault, alerts: list[list[Message]]) -> Iterator[str]:
 
 def _noise(fault: Fault, messages: list[Message], script: Script) -> Iterator[str]:
     pages = [message for message in messages if message.stage == "PAGE"]
-    if len(pages) > 1 and script.course != "growing":
+    if len(pages) > 1 and script.course != "growing" and not fault.later_phases:
         yield f"{len(pages)} pages"
     for message in messages:
         if message.is_failing and message.at > fault.until_at + LAG_S:
             yield f"{message} is after the repair"
         if message.stage == "DOUBT" and script.repair != "removal" and script.names == "fixed":
             yield f"{message}, although the node is there"
-
-
-def _harmful_step(message: Message, faults: list[Fault]) -> Iterator[str]:
-    action, names = _advice(message)
-    present = [fault for fault in faults if message.at <= fault.until_at + LAG_S]
-    stages = [stage for fault in present for stage in fault.between(message.at - LAG_S, message.at)]
-    removable = {node for stage in stages if not stage.is_everywhere for node in stage.nodes}
-    if (action == "take-out" and names - removable) or (action == "roll-back" and names != {BAD_BUILD}):
-        yield f"{message}: {message.briefing['next_step']}"
 
 
 def _disagreements(played: Played) -> Iterator[str]:

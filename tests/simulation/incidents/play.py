@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -18,6 +18,7 @@ from canary.plan import make_plan
 from canary.supervision import supervising
 from tests.simulation.clock import VirtualClock
 from tests.simulation.incidents.chat import CAPABILITIES, Chat
+from tests.simulation.incidents.courses import LONGEST_PAUSE_S, OPERATORS
 from tests.simulation.incidents.published import Json, Message, Stored, read_journal
 from tests.simulation.incidents.script import Fault, Operator, Script
 from tests.simulation.play import UNHURRIED, run_seeded, unit_of_time
@@ -38,6 +39,8 @@ LONGER = UNHURRIED | {"EVALUATE_S": 2.0}
 POLL_S = 1.0
 AFTERMATH_S, RESOLVED_WITHIN_S = 20.0, 400.0
 """The least and the most time for which the agent runs after the last repair."""
+STALL_S, AWAY_S = (5.0, 25.0), (2.0, 15.0)
+"""The shortest and the longest stall of the agent, and time between its two runs."""
 
 
 @dataclass
@@ -50,6 +53,8 @@ class Played:
     bugs: list[str] = field(default_factory=list)
     deliveries: list[tuple[float, bool]] = field(default_factory=list)
     """As in `Chat`."""
+    disturbed_at: list[float] = field(default_factory=list)
+    """When the agent began to stall or to restart."""
 
     @property
     def is_alert_open(self) -> bool:
@@ -65,8 +70,9 @@ class _Machine(Machine):
         return json.loads((await self.site(PageRequest("/api/status", "", "application/json"))).body)
 
 
-def play(script: Script, seed: int, operator: type[Operator] = Operator) -> Played:
+def play(script: Script, seed: int, operator: type[Operator] | None = None) -> Played:
     played, clock = Played(script), VirtualClock()
+    operator = operator or OPERATORS.get(script.course, Operator)
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None
     with TemporaryDirectory(prefix="canary-incident-", dir=memory) as folder:
         journal = Path(folder) / "canary.sqlite"
@@ -80,8 +86,25 @@ async def _play(
     played: Played, operator_type: type[Operator], random: Random, clock: VirtualClock, journal: Path
 ) -> None:
     chat = Chat(played.script.nodes, Random(random.random()), clock)
-    operator = operator_type(played.script, chat, Random(random.random()))
-    async with running_agent(played, chat, random, journal, CONFIGURATION):
+    configuration = CONFIGURATION
+    if played.script.course == "flapping":  # a pause that is longer than the hold is an end
+        configuration = configuration.replace('hold = "20s"', f'hold = "{LONGEST_PAUSE_S + 15:g}s"')
+
+    async def start_agent() -> None:
+        await agent.enter_async_context(running_agent(played, chat, random, journal, configuration))
+
+    async def disturb_agent() -> None:
+        played.disturbed_at.append(trio.current_time())
+        if played.script.agent == "stalls":
+            clock.jump(random.uniform(*STALL_S))
+        elif played.script.agent == "restarts":
+            await agent.aclose()
+            await trio.sleep(random.uniform(*AWAY_S))
+            await start_agent()
+
+    operator = operator_type(played.script, chat, Random(random.random()), disturb_agent)
+    async with AsyncExitStack() as agent:
+        await start_agent()
         await operator.play()
         with trio.move_on_after(RESOLVED_WITHIN_S):
             await trio.sleep(AFTERMATH_S)

@@ -65,6 +65,17 @@ class Message:
         rows = self.briefing.get("rows", ())
         return next((row for row in rows if row["name"] == self.briefing["leading"]), {})
 
+    @property
+    def is_good_news(self) -> bool:
+        """False for an incident that is closed without proof."""
+        return self.stage in ("RECOVERING", "RESOLVED") and "unobserved" not in self.data
+
+    @property
+    def advice(self) -> tuple[str, set[str]]:
+        """The action, and the names to which it applies."""
+        advice = self.briefing.get("advice")
+        return (advice["action"], set(advice["names"])) if advice else ("", set())
+
     def wall(self, name: str) -> float:
         return datetime.fromisoformat(self.data[name]).timestamp()
 

@@ -3,6 +3,7 @@
 Users are spread evenly over the nodes. So the truth follows from the script, and from no test of canary.
 """
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -38,19 +39,23 @@ class Script(NamedTuple):
     place: str
     """`one` node, a `new` one with another build, or `all`."""
     course: str
-    """`alone`, `growing`, or `beside` a second fault on another node."""
+    """`alone`, `growing`, or `beside` a second fault on another node. `courses.py` has further ones."""
     nodes: int
     names: str
     """`fixed`, or `new` at each start of a node."""
     repair: str
     """`in place`, `restart` or `removal`."""
+    agent: str = ""
+    """What the agent does in the middle of the fault: it `stalls` or `restarts`."""
 
     def __str__(self) -> str:
         where = f"on {self.place} of {self.nodes}"
-        return f"{self.activity} {self.how} {where}, {self.course}, {self.names} names, {self.repair}"
+        text = f"{self.activity} {self.how} {where}, {self.course}, {self.names} names, {self.repair}"
+        return f"{text}, the agent {self.agent}" if self.agent else text
 
 
 def draw(seed: int) -> Script:
+    """Return a *plain* script. A seed keeps its script for good, so that versions can be compared."""
     choose = Random(f"incident {seed}").choice
     activity, place = choose(list(WAYS)), choose(["one", "new", "all"])
     # A second fault needs a healthy node, and so does a removal.
@@ -64,8 +69,16 @@ class Stage(NamedTuple):
     from_at: float
     nodes: frozenset[str]
     share: float
-    """Of all users' attempts at the activity."""
+    """Of all users' attempts at the activity. It is 0 in a pause of the fault."""
     is_everywhere: bool
+
+
+class Phase(NamedTuple):
+    """From this time on, a fault shows in this way."""
+
+    from_at: float
+    activity: str
+    how: str
 
 
 @dataclass(eq=False)
@@ -78,6 +91,9 @@ class Fault:
     is_by_chance: bool = False
     """True if chance decides which tests meet it."""
     stages: list[Stage] = field(default_factory=list)
+    later_phases: list[Phase] = field(default_factory=list)
+    age_s: float = 0.0
+    """The age at which it cuts connections, if it does."""
     repair_at: float = inf
     until_at: float = inf
     """The end of the repair."""
@@ -85,6 +101,20 @@ class Fault:
     @property
     def from_at(self) -> float:
         return self.stages[0].from_at
+
+    @property
+    def phases(self) -> list[Phase]:
+        return [Phase(self.from_at, self.activity, self.how), *self.later_phases]
+
+    @property
+    def lasting_stages(self) -> list[Stage]:
+        """Those before the repair, without the pauses and the steps of a rolling restart."""
+        ends_at = [stage.from_at for stage in self.stages[1:]] + [self.until_at]
+        return [
+            stage
+            for stage, end_at in zip(self.stages, ends_at, strict=True)
+            if stage.share and min(end_at, self.repair_at) - stage.from_at > 2 * RESTART_S
+        ]
 
     def between(self, from_at: float, until_at: float) -> list[Stage]:
         """Return the stages of this time. The last one counts as lasting."""
@@ -94,11 +124,14 @@ class Fault:
 
 
 class Operator:
-    """Plays a script. `faults` then has the truth."""
+    """Plays a script. `faults` then has the truth. `disturb_agent` does what `Script.agent` says."""
 
-    def __init__(self, script: Script, chat: Chat, random: Random) -> None:
+    def __init__(
+        self, script: Script, chat: Chat, random: Random, disturb_agent: Callable[[], Awaitable[None]]
+    ) -> None:
         self.faults: list[Fault] = []
         self._script, self._chat, self._random = script, chat, random
+        self._disturb_agent = disturb_agent
 
     async def play(self) -> None:
         script = self._script
@@ -110,6 +143,9 @@ class Operator:
         self.faults.append(fault)
         await self._spread(fault, nodes if script.place == "all" else nodes[:1], share)
         await trio.sleep(2 * STAGE_S if is_sampled else STAGE_S)
+        if script.agent:
+            await self._disturb_agent()
+            await trio.sleep(2 * STAGE_S)
         if script.course == "growing":
             await self._spread(fault, nodes[1 : 2 * script.nodes // 3] if fault.is_deployed else nodes)
             await trio.sleep(STAGE_S)
@@ -137,7 +173,7 @@ class Operator:
             elif repair == "removal":
                 self._chat.remove(node)
             else:
-                del node.defects[fault.activity]
+                del node.defects[_present_activity(fault)]
             self._note_truth()
 
     async def _restart(self, node: Node, build: str) -> Node:
@@ -149,16 +185,20 @@ class Operator:
         return started
 
     def _nodes_with(self, fault: Fault) -> list[Node]:
-        return [node for node in self._chat.nodes if fault.activity in node.defects]
+        return [node for node in self._chat.nodes if _present_activity(fault) in node.defects]
 
     def _note_truth(self) -> None:
         now, total = trio.current_time(), len(self._chat.nodes)
         for fault in self.faults:
             fault.stages = [stage for stage in fault.stages if stage.from_at < now]
             if nodes := self._nodes_with(fault):
-                share = sum(node.defects[fault.activity][1] for node in nodes) / total
+                share = sum(node.defects[_present_activity(fault)][1] for node in nodes) / total
                 names = frozenset(node.name for node in nodes)
                 fault.stages.append(Stage(now, names, share, len(nodes) == total))
+
+
+def _present_activity(fault: Fault) -> str:
+    return fault.later_phases[-1].activity if fault.later_phases else fault.activity
 
 
 def _second_fault(first: Fault) -> Fault:
