@@ -253,14 +253,14 @@ BUGS = (
     ),
     Bug(
         "share: the share that fails now is divided by the failures too",
-        "judge/record/measuring/due_counts",
+        "judge/share/due_counts",
         "Rate(count_affected(counted), len(counted))",
         "Rate(count_affected(counted), len(counted) + count_affected(counted))",
         play="spreading_loss",
     ),
     Bug(
         "share: the mean includes the time after the last failure",
-        "judge/record/measuring/reading",
+        "judge/share/reading",
         "return (self.failure.last_failure_wall or inf) - self.offset_s",
         "return inf",
         play="dead_node",
@@ -322,20 +322,20 @@ BUGS = (
     ),
     Bug(
         "headline: the row that hurts least leads",
-        "judge/record/results/leading",
+        "judge/share/leading",
         "return max(candidates,",
         "return min(candidates,",
         play="two_rows",
     ),
     Bug(
         "figure: a row leaves out the deliveries to the sender itself",
-        "judge/record/measuring/heartbeats",
+        "judge/share/heartbeats",
         "elif kind or record.live is Live.ARRIVED:",
         "elif kind or (record.live is Live.ARRIVED and record.route.receiver != record.route.sender):",
     ),
     Bug(
         "figure: a row leaves out the missing heartbeats from another region",
-        "judge/record/measuring/heartbeats",
+        "judge/share/heartbeats",
         "if record.live is Live.ARRIVED:",
         "if record.live is Live.ARRIVED or record.labels.sender.region != record.labels.receiver.region:",
     ),
@@ -372,7 +372,7 @@ TESTS = {
     "fleet/probes/chat": ("tests/fleet/probes/test_bugs.py",),
     "journal/resuming/takeover": ("tests/simulation/whole/test_whole.py",),
     "judge/incident/open_incident": ("tests/judge/incident/test_cause.py",),
-    "judge/record/measuring/heartbeats": (
+    "judge/share/heartbeats": (
         "tests/simulation/whole/test_plays.py::test_rows_have_the_exact_counts_with_two_agents",
     ),
     "judge/pager": (

@@ -94,6 +94,38 @@ class Rate(Struct, frozen=True, gc=False):
         return Rate(sum(rate.missed for rate in listed), sum(rate.total for rate in listed))
 
 
+class Method(Word):
+    """How canary has found the place of a failure."""
+
+    RATES = "rates"
+    """Its failure rate stands out among all conditions, and other tests have worked at the same time."""
+    COMMON_NODES = "common-nodes"
+    """The failed tests have these nodes in common, and tests that avoid them work."""
+
+
+class Doubt(Word):
+    """What else may explain that the failures are at one place. Production must not be changed for it."""
+
+    CHANCE = "chance"
+    """The failures are so few that a fault of the whole chat may have hit only this place so far."""
+    ONE_ACCOUNT = "one-account"
+    """One test account has had a part in all failed tests, so the fault may be that of the account."""
+
+
+class Basis(Struct, frozen=True, gc=False):
+    """Why a place is named. A heartbeat counts once on each side, however many receivers it has there."""
+
+    method: Method
+    inside: Rate
+    """The tests at the place, up to the last failure."""
+    elsewhere: Rate
+    """The tests of the same time that were at no named place."""
+    odds: float
+    """A fault that is alike everywhere would give such counts once in so many cases."""
+    doubt: Doubt | None = None
+    """None if the place is certain."""
+
+
 class Rule(Struct, frozen=True, gc=False):
     """A group of messages with many failures, such as all messages sent through the node `us-1`.
 
@@ -110,6 +142,12 @@ class Rule(Struct, frozen=True, gc=False):
     Empty if the rule has no condition, or if the nodes have no names."""
     receiver_nodes: tuple[str, ...] = ()
     """The same for the nodes of the receivers."""
+    basis: Basis | None = None
+    """Why this group is named. None if it was not compared with others, as when all messages fail."""
+
+    @property
+    def doubt(self) -> Doubt | None:
+        return self.basis.doubt if self.basis else None
 
     @property
     def builds(self) -> list[str]:

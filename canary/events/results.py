@@ -1,4 +1,4 @@
-"""The recent test results that an incident carries. `judge/record/measuring/` measures them."""
+"""The recent test results that an incident carries. `judge/share/` measures them."""
 
 from math import sqrt
 

@@ -13,8 +13,8 @@ from canary.events import Excuse, Incident, IncidentChanged, Occasion, Rate, Row
 from canary.events.incidents import AnyRecord
 from canary.judge.place.evident import places_of
 from canary.judge.place.incident_place import incident_place
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.sums import stated_rows
+from canary.judge.share.leading import leading_row
+from canary.judge.share.sums import stated_rows
 
 T = TypeVar("T")
 

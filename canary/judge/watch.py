@@ -87,9 +87,9 @@ from canary.judge.people import PeopleTickets
 from canary.judge.place.network import Paths
 from canary.judge.probes import ProbeWatch
 from canary.judge.probes.budget import detection_of_text
-from canary.judge.record.measuring.heartbeats import Measuring
 from canary.judge.roster import Roster
 from canary.judge.shard_facts import ShardFacts
+from canary.judge.share.heartbeats import Measuring
 from canary.judge.text_rows import TextRows
 from canary.judge.too_few_nodes import TooFewNodes
 from canary.judge.users import UserWatch

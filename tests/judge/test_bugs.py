@@ -37,7 +37,7 @@ from canary.judge.bugs import RETRY_AFTER_S
 from canary.judge.incident.incidents import Incidents
 from canary.judge.incident.symptom import Symptom
 from canary.judge.probes.function import FunctionWatch
-from canary.judge.record.measuring.meter import Meter
+from canary.judge.share.meter import Meter
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_with
 
 HOLD_S = 10.0

@@ -31,7 +31,7 @@ from canary.events import (
     Unobserved,
 )
 from canary.judge.place.suspects import ENDS
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.advice import Advice, Remedy
 from canary.outputs.briefing.advice_words import WORDS

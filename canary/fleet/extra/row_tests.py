@@ -37,7 +37,7 @@ from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.lookups import read_again
 from canary.fleet.sender import ReportFact
-from canary.judge.record.measuring.calls import RETEST_S, RETESTED_MIN
+from canary.judge.share.calls import RETEST_S, RETESTED_MIN
 
 QUICK_S = 1.0
 """The next canary's test follows at once only if a read took less than this. A slower chat may be

@@ -35,7 +35,7 @@ from canary.fleet.placement.rules import SessionStep, step_for
 from canary.fleet.placement.schedule import ConnectSchedule
 from canary.fleet.placement.sends import SendPlacement
 from canary.fleet.reserve import Reserve
-from canary.judge.record.measuring.calls import RETEST_S
+from canary.judge.share.calls import RETEST_S
 from canary.judge.turns import SPREAD_S, STEP_S, turns_of, turns_of_check
 from canary.plan import Plan, connect_every_s
 from canary.supervision import isolated, keep_running

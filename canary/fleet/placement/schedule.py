@@ -25,7 +25,7 @@ import trio
 from canary.drivers.codes import is_rate_limit
 from canary.events import Tried
 from canary.fleet.client import Client
-from canary.judge.record.measuring.calls import RETEST_S, RETESTED_MIN
+from canary.judge.share.calls import RETEST_S, RETESTED_MIN
 
 BURST_S = 60.0
 """The length of the burst that follows the first failure at a node."""

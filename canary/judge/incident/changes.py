@@ -9,8 +9,8 @@ from canary.judge.incident.ending.phases import phase_of
 from canary.judge.incident.error_texts import plain_words
 from canary.judge.place.scope import spell
 from canary.judge.place.suspects import scope_nodes
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.sums import summed
+from canary.judge.share.leading import leading_row
+from canary.judge.share.sums import summed
 
 SHARE_STEP = 0.1
 """A change of the share that fails now is reported at once from this size on."""

@@ -43,7 +43,7 @@ from canary.events import (
 from canary.judge.incident.ending.course import with_course
 from canary.judge.place.network import common_evidence
 from canary.judge.place.scope import PROPERTIES, node_names
-from canary.judge.record.results.sums import combined_results
+from canary.judge.share.sums import combined_results
 
 T = TypeVar("T")
 

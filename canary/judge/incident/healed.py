@@ -11,7 +11,7 @@ from operator import attrgetter
 
 from canary.events import Kind, Route, Rule
 from canary.judge.place.scope import covers, matches
-from canary.judge.record.last_change import DIFFERENT
+from canary.judge.record.rates import DIFFERENT
 from canary.judge.record.trial_record import TrialRecord
 
 HEALED_RATE_MAX = 0.75

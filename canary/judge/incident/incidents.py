@@ -66,11 +66,10 @@ from canary.judge.place.network import Paths
 from canary.judge.place.patterns import Patterns
 from canary.judge.place.scope import spell
 from canary.judge.record.failed_calls import FailedCalls
-from canary.judge.record.history import TrialHistory
-from canary.judge.record.measuring.heartbeats import Measuring
-from canary.judge.record.measuring.meter import Meter
-from canary.judge.record.postponed import Results, single_results
+from canary.judge.record.history import Results, TrialHistory, single_results
 from canary.judge.record.trial_record import source_of
+from canary.judge.share.heartbeats import Measuring
+from canary.judge.share.meter import Meter
 from canary.judge.timeline import Timeline
 
 EVALUATE_S = 1.0

@@ -22,7 +22,7 @@ from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.controls import SAME_TIME_S
 from canary.judge.place.scope import Cells
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.last_change import last_change, last_stretch
+from canary.judge.record.rates import last_change, last_stretch
 from canary.judge.record.trial_record import TrialRecord
 
 WINDOW_S, WINDOW_FAILURES = 30.0, 12

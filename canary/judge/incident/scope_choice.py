@@ -15,8 +15,7 @@ from canary.judge.place.explain import explain
 from canary.judge.place.place import WORKING_SHARE
 from canary.judge.place.scope import Cells, covers, fit, loss_of, matches, rated, rule_set
 from canary.judge.place.shown import ShownPlaces
-from canary.judge.record.last_change import DIFFERENT
-from canary.judge.record.rates import contrast
+from canary.judge.record.rates import DIFFERENT, contrast
 from canary.judge.record.trial_record import TrialRecord, cells_of
 
 ALIKE = 2 / 3

@@ -30,7 +30,7 @@ from canary.judge.place.network import Paths
 from canary.judge.place.patterns import Patterns
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.measuring.meter import Meter
+from canary.judge.share.meter import Meter
 from canary.judge.timeline import Timeline, absences
 from canary.judge.timeline.deploys import deploys_of, gone_builds
 from canary.judge.timeline.rollouts import updated_rollout

@@ -28,8 +28,8 @@ from canary.judge.place.failing_paths import FailingPaths, joined_paths
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
 from canary.judge.record.rates import NEARLY_ALL
-from canary.judge.record.results.leading import TESTS_MIN, leading_row
-from canary.judge.record.results.sums import stated_rows
+from canary.judge.share.leading import TESTS_MIN, leading_row
+from canary.judge.share.sums import stated_rows
 
 
 def incident_place(incident: Incident) -> Place:

@@ -13,27 +13,23 @@ A pattern must fit the latest results without exception. Otherwise the scope alo
 A *symptom* is one kind of failure of an incident (`incident/diagnosis.py`). Begin with `Patterns.follow`.
 """
 
+from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from operator import attrgetter
 from typing import Protocol
 
-from canary.events import Aspect, Form, Kind, Labels, Pattern, Rate, Scope
+from canary.events import UNKNOWN, Aspect, Form, HeartbeatId, Kind, Labels, Pattern, Rate, Route, Scope
 from canary.judge.ledger.calls import GAP_MAX_S
-from canary.judge.place.comparable import (
-    RESULTS,
-    as_delivery,
-    by_heartbeat,
-    last_of_each_route,
-    since_last_moves,
-)
 from canary.judge.place.groups import (
+    HeartbeatDeliveries,
     find_confinement,
     find_scattering,
     find_split,
     still_fits,
 )
 from canary.judge.place.scope import fit
-from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern
+from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern, is_settled
 from canary.judge.record.history import TrialHistory
 from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
@@ -188,3 +184,48 @@ def _node_count(pattern: Pattern | None) -> int:
     if pattern is None:
         return -1
     return sum(max(len(nodes), 1) for nodes in pattern.groups)  # a group without names has a node too
+
+
+RESULTS = 5
+"""So many of the latest results of each route are compared."""
+
+
+def since_last_moves(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[TrialRecord]:
+    """Return the trials since which neither of their canaries may have moved."""
+    kept = []
+    for trial in trials:
+        # Just after a move, a heartbeat may have arrived over the replaced session, at the old node. A
+        # missing one has missed both sessions, so it counts at once.
+        doubt_s = 0.0 if trial.shows(Kind.UNDELIVERED) else SETTLING_S
+        receiver_moved_at = timeline.moves[trial.route.receiver][-1]
+        sender_moved_at = timeline.moves[trial.route.sender][-1]
+        if trial.due_at > max(sender_moved_at, receiver_moved_at + doubt_s):
+            kept.append(trial)
+    return kept
+
+
+def last_of_each_route(trials: Iterable[TrialRecord]) -> list[TrialRecord]:
+    """Return the last `RESULTS` trials of each route."""
+    by_route = defaultdict[Route, deque[TrialRecord]](lambda: deque(maxlen=RESULTS))
+    for trial in trials:
+        by_route[trial.route].append(trial)
+    return list(chain.from_iterable(by_route.values()))
+
+
+def by_heartbeat(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
+    """Return the deliveries whose receivers can be compared, for each heartbeat in the order of time."""
+    deliveries = defaultdict[HeartbeatId | None, list[tuple[Labels, bool]]](list)
+    for trial in sorted(trials, key=attrgetter("due_at")):
+        if trial.labels.receiver.node == UNKNOWN:
+            is_comparable = is_settled(timeline, trial)
+        else:  # the trial names the receiver's node, which is doubtful only around a move
+            moves = timeline.moves[trial.route.receiver]
+            is_comparable = all(abs(trial.due_at - at) > SETTLING_S for at in moves)
+        if is_comparable:
+            deliveries[trial.heartbeat].append(as_delivery(trial))
+    return list(deliveries.values())
+
+
+def as_delivery(trial: TrialRecord) -> tuple[Labels, bool]:
+    """Return the labels of a delivery, and True if it is missing."""
+    return trial.labels, bool(trial.shows(Kind.UNDELIVERED))

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from canary.events import (
     ASPECTS,
     WAY_IN,
+    Doubt,
     FailingUsers,
     Kind,
     LostNode,
@@ -34,7 +35,7 @@ from canary.functions import TEXT
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.failing_paths import FailingPaths, is_between_nodes, joined_paths, rule_paths
 from canary.judge.place.suspects import explanations, is_whole_shard
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.rows import ACTIVITIES
 
 WORKING_SHARE = 0.02
 """The tests outside a place work if at most this share of them has failed."""
@@ -64,6 +65,13 @@ class Place(Struct, frozen=True):
     """True if only the senders' or only the receivers' nodes have names, so that paths may be untested."""
     is_way_in: bool = False
     """True if each failed test has gone through the shard's `public_url`, so that the nodes work."""
+    doubt: Doubt | None = None
+    """What else may explain that the failures are at `paths`."""
+
+    @property
+    def is_certain(self) -> bool:
+        """True if neither chance nor one test account can explain the place."""
+        return self.doubt is None
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -102,6 +110,7 @@ def scope_place(
         pattern=pattern,
         has_unnamed_end=names_only_one_end and topology.is_balanced,
         is_way_in=_is_at_way_in(scope, rows),
+        doubt=next((rule.doubt for rule in rules if rule.doubt), None),
     )
     explains_all_rows = all(_explains_row(place, kind, row) for row in rows if row.hurts)
     return replace(place, others_work=explains_all_rows and _works_outside(scope, place))

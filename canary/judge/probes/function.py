@@ -65,7 +65,7 @@ from canary.judge.probes.latest_results import ProbeState
 from canary.judge.probes.pace import REFUSED_S, Pace
 from canary.judge.probes.results import OpenProbe, Results, is_failed_call, probe_of, route_of
 from canary.judge.probes.translation import FailureTranslation
-from canary.judge.record.measuring.heartbeats import Measuring
+from canary.judge.share.heartbeats import Measuring
 from canary.probe_plan import ProbeGroup
 
 EVALUATION_GAP_S = 1.0

@@ -1,4 +1,4 @@
-"""The record of recent tests. The diagnosis looks back in it to the onset, and `measuring/` counts shares.
+"""The record of recent tests. The diagnosis looks back in it to the onset, and `share/` counts shares.
 
 `TrialHistory` keeps a `TrialRecord` for each test. A later event about the same test replaces its record.
 While no incident is open, events are *postponed*: they are only appended to a queue, and become records when
@@ -34,9 +34,54 @@ from canary.events import (
     Tried,
     Verdict,
 )
-from canary.judge.batches import Deliveries, Successes
-from canary.judge.record.postponed import PostponedEvents, Results
+from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.record.trial_record import ARRIVED, EXPECTED, LIVE, TrialRecord, source_of
+
+Results = Outcome | Trial | Expected | Deliveries | Successes
+
+
+def single_results(event: Results) -> Iterable[Outcome | Trial]:
+    if isinstance(event, Outcome | Trial):
+        return (event,)
+    return event.events() if isinstance(event, Successes) else event.outcomes()
+
+
+class PostponedEvents:
+    """Keeps at least the latest `kept` results, and drops the oldest events beyond that."""
+
+    __slots__ = ("_events", "_kept", "_sizes", "size")
+
+    def __init__(self, kept: int) -> None:
+        self._kept = kept
+        self._events: deque[Results] = deque()
+        self._sizes: deque[int] = deque()
+        """The number of results in each event. One queue of pairs would take much more memory."""
+        self.size = 0
+        """The number of results in all events."""
+
+    def add(self, event: Results, size: int) -> None:
+        self._events.append(event)
+        self._sizes.append(size)
+        self.size += size
+        while self.size - self._sizes[0] >= self._kept:
+            self.size -= self._sizes.popleft()
+            self._events.popleft()
+
+    def forget(self, before_at: float) -> None:
+        while self._events and self._events[0].at < before_at:
+            self.size -= self._sizes.popleft()
+            self._events.popleft()
+
+    def take(self) -> list[Outcome | Trial]:
+        """Remove all events and return them, with a separate event for each result."""
+        taken: list[Outcome | Trial] = []
+        for event in self._events:
+            taken += single_results(event)
+        self._events.clear()
+        self._sizes.clear()
+        self.size = 0
+        return taken
+
 
 RECENT_MAX = 20_000
 """Records that are kept for each aspect. For outcomes, these are nine minutes of 36 routes at 1 Hz.

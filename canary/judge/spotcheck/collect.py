@@ -28,9 +28,8 @@ from canary.events import (
     Tried,
 )
 from canary.judge.availability import counts_of_run, total
-from canary.judge.place.channels import FEW_CHANNELS
 from canary.judge.place.evident import refine_by_nodes
-from canary.judge.place.explain import explain
+from canary.judge.place.explain import FEW_CHANNELS, explain
 from canary.judge.place.scope import Cells, rated
 from canary.judge.record.rates import rates_of
 from canary.judge.spotcheck.functions import check_functions

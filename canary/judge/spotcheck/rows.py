@@ -31,9 +31,8 @@ from canary.events import (
 from canary.judge.failures import failures, route_failures
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.evident import REPEATS, evident_scope
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.result import Result
-from canary.judge.record.results.rows import ACTIVITIES, Alarms, path_rates, row_of
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import ACTIVITIES, Alarms, Result, path_rates, row_of
 from canary.judge.spotcheck.collect import of_type
 from canary.judge.spotcheck.result import ARRIVED, JUDGED, Health, SpotCheckResult
 from canary.judge.spotcheck.slowdowns import Slowdown

@@ -10,7 +10,7 @@ from statistics import median, median_high, median_low
 from typing import NamedTuple
 
 from canary.events import Settled, Verdict
-from canary.judge.record.results.common_node import shared_node
+from canary.judge.place.evident import shared_node
 from canary.judge.spotcheck.matrix import MatrixPlace, place_of
 
 FAR_SLOWER = 3.0

@@ -38,7 +38,7 @@ from canary.judge.incident.ending.phases import phase_of
 from canary.judge.place.incident_place import incident_place
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts
-from canary.judge.record.results.leading import leading_row
+from canary.judge.share.leading import leading_row
 from canary.outputs.briefing.advice import Advice, Findings
 from canary.outputs.briefing.advice_words import advice_text
 from canary.outputs.briefing.changes import changed_text, ending_text

@@ -21,9 +21,9 @@ from canary.events import (
     RowAlarm,
     RowState,
 )
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.rows import ACTIVITIES, alarmed_kinds
-from canary.judge.record.results.sums import stated_rows
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import ACTIVITIES, alarmed_kinds
+from canary.judge.share.sums import stated_rows
 
 
 def result_rows(incident: Incident) -> tuple[ResultRow, ...]:

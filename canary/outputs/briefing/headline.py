@@ -40,7 +40,7 @@ from canary.judge.place.suspects import (
     node_count,
     scope_nodes,
 )
-from canary.judge.record.results.leading import TESTS_MIN
+from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.briefing.figures import incident_leading_row, probe_rate, result_rows
 from canary.outputs.briefing.functions import functions_symptom, nouns_text
 from canary.outputs.briefing.headline_times import when_text

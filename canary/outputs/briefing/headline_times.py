@@ -4,7 +4,7 @@ from canary.events import ASPECTS, Incident, RowAlarm
 from canary.events.alarms import APART_S
 from canary.functions import TEXT
 from canary.judge.place.suspects import is_down
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing.figures import incident_leading_row
 from canary.outputs.briefing.suspect_changes import SELDOM_TESTED
 from canary.outputs.text import duration_text, time_text

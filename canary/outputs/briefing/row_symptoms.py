@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from canary.events import Activity, ErrorCode, FailingDelivery, Incident, Kind, ResultRow, RowAlarm, RowState
 from canary.functions import TEXT
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.rows import NOT_IN_TIME, counted_kinds
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import NOT_IN_TIME, counted_kinds
 from canary.outputs.briefing.figures import result_rows
 from canary.outputs.briefing.functions import function_symptom
 from canary.outputs.briefing.rows import is_given_up, late_text, slow_text

@@ -37,8 +37,8 @@ from canary.events import (
     RoomPeople,
     RowState,
 )
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing.figures import probe_rate, result_rows
 from canary.outputs.briefing.functions import names_slow_part
 from canary.outputs.briefing.wordings import WORDINGS, code_text, joined, latency_text

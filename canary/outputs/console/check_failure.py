@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from canary.config import Shard
 from canary.events import FAILED, Activity, Kind, Rate, Scope, Topology
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import ACTIVITIES
 from canary.judge.spotcheck import SpotCheckResult, silent_nodes
 from canary.judge.spotcheck.arrivals import HeartbeatReach, heartbeat_reach
 from canary.judge.spotcheck.rows import SpotRows

@@ -15,8 +15,8 @@ from canary.judge.coverage import NO_CROSSING, ONE_ACCOUNT, ONE_NODE_HINT, gap_t
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.people import PEOPLE_REMEDY
 from canary.judge.probe_results import FunctionState
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.leading import leading_row
+from canary.judge.share.rows import ACTIVITIES
 from canary.judge.spotcheck import Health, SpotCheckResult
 from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import MeasuredLatency

@@ -11,7 +11,7 @@ from canary.events import Activity, Form, Incident, Kind, Pattern, Phase, Result
 from canary.judge.incident.ending.phases import phase_of
 from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import is_down
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing.briefing import findings_of
 from canary.outputs.briefing.figures import result_rows
 from canary.outputs.briefing.suspect_changes import Suspects

@@ -13,7 +13,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from canary.events import Activity, Episode, Form, Outage, Pattern, Phase, ResultRow
-from canary.judge.record.results.leading import GROWN_FACTOR, TESTS_MIN
+from canary.judge.share.leading import GROWN_FACTOR, TESTS_MIN
 from canary.outputs.news.claim import Claim
 
 GROWN_SHARE = 0.1

@@ -23,7 +23,7 @@ from math import inf
 from msgspec import Struct
 
 from canary.events import Phase
-from canary.judge.record.results.leading import TESTS_MIN
+from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.news.claim import Claim
 from canary.outputs.news.differences import News, news_between
 

@@ -16,7 +16,7 @@ from canary.events import Closed, Verdict
 from canary.journal.group import JournalRecords
 from canary.journal.sums.counting import is_in_doubt, positions_of
 from canary.journal.sums.reading import followers
-from canary.judge.record.results.rows import NOTABLE_SHARE
+from canary.judge.share.rows import NOTABLE_SHARE
 from canary.judge.spotcheck import MatrixPlace, place_of
 from canary.outputs.report.report import Report, ReportCell
 from canary.outputs.report.timeline import TimeSpan

@@ -23,7 +23,7 @@ from canary.journal.sums import (
     watched_s,
 )
 from canary.judge.availability import DeliveryPlan
-from canary.judge.record.results.stretches import Sample, stretches
+from canary.judge.record.rates import Sample, stretches
 from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.report.timeline import TimeSpan
 

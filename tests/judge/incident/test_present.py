@@ -14,7 +14,7 @@ from canary.events import UNKNOWN, Aspect, Canary, Incident, Kind, Tried
 from canary.functions import TEXT
 from canary.judge.incident.present_trials import resumed_at
 from canary.judge.place.suspects import is_down, scope_nodes
-from canary.judge.record.last_change import last_change
+from canary.judge.record.rates import last_change
 from canary.outputs.briefing.headline import failure_clause
 from canary.outputs.news.differences import News
 from canary.testing.memory import BORN_WALL, GOOD, Build

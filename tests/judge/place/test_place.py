@@ -6,11 +6,10 @@ from itertools import product
 import pytest
 
 from canary.events import UNKNOWN, Aspect, End, Kind, Labels, Live, Rate, Route, Rule, Scope, Shape, Topology
-from canary.judge.place.evident import nodes_in, refine_by_nodes
+from canary.judge.place.evident import common_node, nodes_in, refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.place import scope_place
 from canary.judge.place.shown import ShownPlaces
-from canary.judge.record.results.common_node import common_node
 from canary.judge.record.trial_record import TrialRecord, cells_of
 
 

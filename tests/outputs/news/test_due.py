@@ -21,7 +21,7 @@ from canary.events import (
     ShardResults,
     Topology,
 )
-from canary.judge.record.results.rows import ACTIVITIES
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import briefing
 from canary.outputs.news.claim import claim_of
 from canary.outputs.news.differences import News, news_between

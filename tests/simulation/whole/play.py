@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 import trio
 
 from canary.events import ResultRow
-from canary.judge.record.measuring.meter import Meter
+from canary.judge.share.meter import Meter
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import Disruption, Stage
 from tests.simulation.play import UNHURRIED, run_seeded, sped_up, unit_of_time

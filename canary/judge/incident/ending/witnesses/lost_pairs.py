@@ -11,7 +11,7 @@ from math import inf
 from canary.events.fleet_memory import NodePair, Trail
 from canary.judge.incident.ending.witnesses.search import NODES_MAX
 from canary.judge.incident.ending.witnesses.sightings import Sighting
-from canary.judge.record.results.common_node import ends_with
+from canary.judge.place.evident import ends_with
 
 
 class LostPairs:

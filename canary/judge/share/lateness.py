@@ -5,8 +5,8 @@ from statistics import median
 
 from canary.events import Activity, Aspect, FailureRecord, Kind, Live, RowState, ShardResults
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.measuring.heartbeats import PROBE_ROUND_S
-from canary.judge.record.measuring.window import LATE_MARGIN
+from canary.judge.share.heartbeats import PROBE_ROUND_S
+from canary.judge.share.window import LATE_MARGIN
 
 
 def late_probes_s(

@@ -4,12 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
-from canary.judge.record.measuring.window import recent_window
-from canary.judge.record.results.leading import leading_row
-from canary.judge.record.results.over_time import row_of_alarm, worst_rows
-from canary.judge.record.results.result import Result
-from canary.judge.record.results.rows import ACTIVITIES, Alarms, row_of
-from canary.judge.record.results.sums import summed
+from canary.judge.share.leading import leading_row
+from canary.judge.share.over_time import row_of_alarm, worst_rows
+from canary.judge.share.rows import ACTIVITIES, Alarms, Result, row_of
+from canary.judge.share.sums import summed
+from canary.judge.share.window import recent_window
 
 NODES = ("n1", "n2", "n3")
 BAD_GATEWAY = ErrorCode(ErrorClass.HTTP_STATUS, 502)

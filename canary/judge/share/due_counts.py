@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from canary.events import Rate
-from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.rounds import Rounds, Tally
-from canary.judge.record.measuring.since_onset import count_rounds, rewind
-from canary.judge.record.measuring.window import Window
-from canary.judge.record.results.result import Result, count_affected
+from canary.judge.share.reading import Reading
+from canary.judge.share.rounds import Rounds, Tally
+from canary.judge.share.rows import Result, count_affected
+from canary.judge.share.since_onset import count_rounds, rewind
+from canary.judge.share.window import Window
 
 
 class PresentShare(NamedTuple):

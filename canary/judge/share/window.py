@@ -14,7 +14,7 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Kind
-from canary.judge.record.results.result import Result, count_affected
+from canary.judge.share.rows import Result, count_affected
 
 SHORTEST_S = 6.0
 """The length of a window without an alarm, unless a round is longer."""

@@ -12,15 +12,14 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from canary.events import Activity, Rate, ResultRow, RowAlarm, RowState
-from canary.judge.record.rates import contrast
-from canary.judge.record.results.leading import (
+from canary.judge.record.rates import CHANGED, contrast
+from canary.judge.share.leading import (
     TESTS_MIN,
     harm_within_row,
     is_about_equal,
     is_sample,
     leading_row,
 )
-from canary.judge.record.results.stretches import CHANGED
 
 
 def row_of_alarm(row: ResultRow, before: ResultRow | None) -> ResultRow:

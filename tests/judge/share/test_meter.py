@@ -32,9 +32,9 @@ from canary.events import (
 )
 from canary.judge.incident.first_record import blank_failure
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.measuring.heartbeats import Measuring
-from canary.judge.record.measuring.meter import Meter
-from canary.judge.record.measuring.rounds import ROUNDS_KEPT
+from canary.judge.share.heartbeats import Measuring
+from canary.judge.share.meter import Meter
+from canary.judge.share.rounds import ROUNDS_KEPT
 from canary.judge.timeline import Timeline
 
 NODES = ("n1", "n2", "n3")

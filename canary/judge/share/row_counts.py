@@ -5,10 +5,10 @@ from collections import Counter
 from msgspec.structs import replace
 
 from canary.events import Kind, ResultRow, RowAlarm, RowState
-from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.rounds import Rounds, Tally
-from canary.judge.record.measuring.since_onset import count_rounds, rewind
-from canary.judge.record.results.rows import counted_kinds, kinds_in_order
+from canary.judge.share.reading import Reading
+from canary.judge.share.rounds import Rounds, Tally
+from canary.judge.share.rows import counted_kinds, kinds_in_order
+from canary.judge.share.since_onset import count_rounds, rewind
 
 
 class RowCounts:

@@ -21,12 +21,19 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Activity, Aspect, Kind, ResultRow, RowAlarm, RowState, ShardResults
-from canary.judge.record.measuring.calls import call_result, call_tests, session_tests, suspect_nodes
-from canary.judge.record.measuring.reading import FAR_ABOVE, Reading
-from canary.judge.record.measuring.window import USUAL_LONGEST_S, Window
-from canary.judge.record.results.over_time import row_of_alarm, worst_rows
-from canary.judge.record.results.result import Result, count_affected, median_s, send_share
-from canary.judge.record.results.rows import ACTIVITIES, NODE_PAIRS_MAX, row_of
+from canary.judge.share.calls import call_result, call_tests, session_tests, suspect_nodes
+from canary.judge.share.over_time import row_of_alarm, worst_rows
+from canary.judge.share.reading import FAR_ABOVE, Reading
+from canary.judge.share.rows import (
+    ACTIVITIES,
+    NODE_PAIRS_MAX,
+    Result,
+    count_affected,
+    median_s,
+    row_of,
+    send_share,
+)
+from canary.judge.share.window import USUAL_LONGEST_S, Window
 from canary.judge.timeline import absences
 
 USUAL_S = 60.0

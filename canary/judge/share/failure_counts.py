@@ -16,11 +16,11 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import Activity, FailureRecord, Kind, Rate, ResultRow, ShardResults
-from canary.judge.record.measuring.due_counts import DueCounts
-from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.rounds import Tally
-from canary.judge.record.measuring.row_counts import RowCounts
-from canary.judge.record.results.result import Result
+from canary.judge.share.due_counts import DueCounts
+from canary.judge.share.reading import Reading
+from canary.judge.share.rounds import Tally
+from canary.judge.share.row_counts import RowCounts
+from canary.judge.share.rows import Result
 
 
 class DueShares(NamedTuple):

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from canary.events import Rate
-from canary.judge.record.results.stretches import Sample, stretches
+from canary.judge.record.rates import Sample, stretches
 
 NODES = 10
 

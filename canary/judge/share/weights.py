@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 
-from canary.judge.record.results.result import Result, count_affected
+from canary.judge.share.rows import Result, count_affected
 from canary.judge.timeline.nodes import Placement
 
 

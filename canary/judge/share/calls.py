@@ -18,8 +18,8 @@ from canary.events import UNKNOWN, Kind, LostNode, Tried
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
 from canary.judge.record.history import is_rate_limited
-from canary.judge.record.last_change import last_stretch
-from canary.judge.record.results.result import Result
+from canary.judge.record.rates import last_stretch
+from canary.judge.share.rows import Result
 from canary.judge.timeline import Timeline, restarts
 
 RECENT_S = 30.0

@@ -21,9 +21,9 @@ from statistics import median
 from typing import NamedTuple
 
 from canary.events import Kind, Rate
-from canary.judge.record.results.leading import is_about_equal
-from canary.judge.record.results.result import Result, median_s
-from canary.judge.record.results.stretches import FAILURES_MIN, Sample, stretches
+from canary.judge.record.rates import FAILURES_MIN, Sample, stretches
+from canary.judge.share.leading import is_about_equal
+from canary.judge.share.rows import Result, median_s
 
 ROUNDS_KEPT = 200
 """Beyond this, the older half is summed up by its stretches."""

@@ -16,9 +16,10 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import Activity, FailureRecord, Kind, ResultRow
-from canary.judge.record.measuring.heartbeats import HeartbeatTests
-from canary.judge.record.measuring.weights import evenly
-from canary.judge.record.measuring.window import (
+from canary.judge.share.heartbeats import HeartbeatTests
+from canary.judge.share.rows import ACTIVITIES, Alarms, Result, count_affected
+from canary.judge.share.weights import evenly
+from canary.judge.share.window import (
     LONGEST_S,
     SHORTEST_S,
     Window,
@@ -27,8 +28,6 @@ from canary.judge.record.measuring.window import (
     recent_window,
     senders,
 )
-from canary.judge.record.results.result import Result, count_affected
-from canary.judge.record.results.rows import ACTIVITIES, Alarms
 from canary.judge.timeline import restarts
 
 FAR_ABOVE = 2.0

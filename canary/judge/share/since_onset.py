@@ -7,10 +7,10 @@ passes them to `count_rounds`.
 
 from collections.abc import Sequence
 
-from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.rounds import Rounds
-from canary.judge.record.measuring.window import ROUNDING_S, decided_at
-from canary.judge.record.results.result import Result
+from canary.judge.share.reading import Reading
+from canary.judge.share.rounds import Rounds
+from canary.judge.share.rows import Result
+from canary.judge.share.window import ROUNDING_S, decided_at
 
 FINAL_S = 15.0
 """So long after its deadline, a delivery is not counted again for the worst and the mean share.

@@ -27,14 +27,13 @@ from canary.events import (
     ShardResults,
 )
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.measuring.deliveries import due_deliveries, probe_results
-from canary.judge.record.measuring.failure_counts import FailureCounts
-from canary.judge.record.measuring.heartbeats import HeartbeatTests, Measuring
-from canary.judge.record.measuring.lateness import late_probes_s, slow_read_s
-from canary.judge.record.measuring.present_rows import shard_results
-from canary.judge.record.measuring.reading import Reading
-from canary.judge.record.measuring.window import ROUNDING_S
-from canary.judge.record.results.rows import Alarms, alarmed_kinds
+from canary.judge.share.failure_counts import FailureCounts
+from canary.judge.share.heartbeats import HeartbeatTests, Measuring, due_deliveries, probe_results
+from canary.judge.share.lateness import late_probes_s, slow_read_s
+from canary.judge.share.present_rows import shard_results
+from canary.judge.share.reading import Reading
+from canary.judge.share.rows import Alarms, alarmed_kinds
+from canary.judge.share.window import ROUNDING_S
 from canary.judge.timeline import Timeline
 
 FAULTY_BUILDS_KEPT = 20

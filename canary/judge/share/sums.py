@@ -16,8 +16,8 @@ from canary.events import (
     ResultRow,
     ShardResults,
 )
-from canary.judge.record.results.common_node import Path
-from canary.judge.record.results.rows import NODE_PAIRS_MAX, kinds_in_order, row_priority
+from canary.judge.place.evident import Path
+from canary.judge.share.rows import NODE_PAIRS_MAX, kinds_in_order, row_priority
 
 
 def stated_rows(failure: FailureRecord) -> tuple[ResultRow, ...]:
