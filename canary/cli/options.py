@@ -183,10 +183,8 @@ def parse_duration(_: click.Context, __: click.Parameter, value: str | None) -> 
     """
     if value is None:  # as while the shell completes another option, which must not take long
         return None
-    from canary.config.quantities import months_warning, possible_months, seconds
+    from canary.config.quantities import seconds
 
-    if months := possible_months(value):
-        click.echo(f"canary: {value} {months_warning(months, 'minutes')}", err=True)
     try:
         return seconds(value)
     except ValueError as error:

@@ -42,13 +42,18 @@ ENDLESS = ("forever", "for ever", "always", "never", "infinite", "inf", "unlimit
 """What people write in place of a duration that has no limit."""
 
 
-def seconds(text: str) -> float:
+def seconds(text: str, months_max: int = 0) -> float:
     """Convert a duration such as "500ms", "5 s", "1h30m" or "30d" to seconds.
 
     The larger unit comes first, and each unit at most once. Raises ValueError, with a correct example, for
-    any other text.
+    any other text, and for one that may mean months: "6M", and "1m" up to `months_max`.
     """
     parts = _parts(text)
+    if [unit for _, unit in parts] == ["m"] and ("M" in text or 0 < parts[0][0] <= months_max):
+        number = parts[0][0]
+        raise ValueError(
+            f'"{text}" may mean minutes or months; write "{number:g}min" or "{number * MONTH_DAYS:g}d"'
+        )
     if len(parts) == 1 and (days := _CALENDAR_DAYS.get(parts[0][1])):
         raise ValueError(f'"{text}" is not a duration; write it in days: "{parts[0][0] * days:g}d"')
     units = [_DURATION_UNITS.get(unit, "") for _, unit in parts]
@@ -56,26 +61,6 @@ def seconds(text: str) -> float:
     if not parts or -1 in order or order != sorted(set(order), reverse=True):
         raise ValueError(f'"{text}" is not a duration; write it like "500ms", "5s", "1h30m" or "30d"')
     return sum(number * SECONDS[unit] for (number, _), unit in zip(parts, units, strict=True))
-
-
-def possible_months(text: str, lower_case_max: int = 0) -> float:
-    """Return the number of a duration that may mean minutes or months, such as "6M". Else return 0.
-
-    With a lower-case `m`, only numbers up to `lower_case_max` may mean months.
-    """
-    parts = _parts(text)
-    if [unit for _, unit in parts] != ["m"]:
-        return 0
-    number = parts[0][0]
-    return number if "M" in text or number <= lower_case_max else 0
-
-
-def months_warning(number: float, chosen_unit: str) -> str:
-    """Return a warning with both readings of a result of `possible_months`."""
-    return (
-        f"may mean {number:g} minutes or {number:g} months, and is read as {chosen_unit}; "
-        f'write "{number:g}min" or "{number * MONTH_DAYS:g}d"'
-    )
 
 
 def size_bytes(text: str) -> int:

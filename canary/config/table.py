@@ -18,10 +18,6 @@ from canary.config.hints import suggestion as suggestion
 from canary.config.quantities import (
     ENDLESS,
     LONG_TIME,
-    MONTH_DAYS,
-    SECONDS,
-    months_warning,
-    possible_months,
     seconds,
     size_bytes,
 )
@@ -347,24 +343,16 @@ class Table:
 
     def duration(self, key: str, default: float | None) -> float:
         """Return a duration, such as `"5s"`, in seconds. If `default` is None, the key is required."""
-        value_s = self._seconds(key, default, "remove this key" if default == inf else LONG_TIME)
-        if months := possible_months(str(self.values.get(key, ""))):
-            self.warn(key, months_warning(months, "minutes"))
-        return value_s
+        return self._seconds(key, default, "remove this key" if default == inf else LONG_TIME)
 
-    def time_to_keep(self, key: str, default: float | None, lower_case_max: int = 0) -> float:
+    def time_to_keep(self, key: str, default: float | None, months_max: int = 0) -> float:
         """Return the seconds after which data is deleted. With no `default`, `false` switches that off.
 
-        What may mean months, by `possible_months`, is read as months: a deletion cannot be undone.
+        "1m" up to `months_max` is refused, because it may mean months.
         """
-        no_limit = "write `false`" if default is None else LONG_TIME
-        value_s = self._seconds(key, default, no_limit)
-        if months := possible_months(str(self.values.get(key, "")), lower_case_max):
-            self.warn(key, months_warning(months, "months"))
-            return months * MONTH_DAYS * SECONDS["d"]
-        return value_s
+        return self._seconds(key, default, "write `false`" if default is None else LONG_TIME, months_max)
 
-    def _seconds(self, key: str, default: float | None, no_limit: str) -> float:
+    def _seconds(self, key: str, default: float | None, no_limit: str, months_max: int = 0) -> float:
         """`no_limit` is the remedy for a value such as "forever"."""
         self.note(key, "a duration", default)
         value = self.text(key, None if default is None else "", 'a duration such as "500ms", "5s" or "30d"')
@@ -374,7 +362,7 @@ class Table:
             self.problem(key, f'"{value}" is not a duration; for no limit, {no_limit}')
             return default or 0.0
         try:
-            value_s = seconds(value)
+            value_s = seconds(value, months_max)
         except ValueError as error:
             self.problem(key, str(error))
             return default or 0.0

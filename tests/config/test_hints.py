@@ -1,5 +1,6 @@
 """Values as people type them: each is read as meant, or gets the right spelling."""
 
+import click
 import pytest
 
 from canary.cli.chat import capabilities
@@ -9,21 +10,11 @@ from canary.config.hints import LIBRARIES, OTHER_NAMES
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.plugins import Drivers
 
-DAY_S = 86400
 SHARD = 'shards.chat.api_key = "key"\nshards.chat.secret_env = "SECRET"\nshards.chat.nodes.a = "http://a"'
 
 
 def read(line: str) -> Config:
     return parse(f"{line}\n{SHARD}", {"SECRET": "secret"}, str, Drivers())
-
-
-@pytest.mark.parametrize("typed", ["6M", "6 M", "6m"])
-def test_the_journal_is_kept_for_the_longer_of_two_readings(typed):
-    config = read(f'journal.keep = "{typed}"')
-    assert config.journal.keep_s == 180 * DAY_S
-    assert config.warnings == (
-        'line 1: journal.keep: may mean 6 minutes or 6 months, and is read as months; write "6min" or "180d"',
-    )
 
 
 @pytest.mark.parametrize(("typed", "seconds"), [("6min", 360), ("90m", 5400), ("1H30M", 5400)])
@@ -32,17 +23,13 @@ def test_a_time_with_one_reading_has_no_warning(typed, seconds):
     assert (config.journal.keep_s, config.warnings) == (seconds, ())
 
 
-@pytest.mark.parametrize(("typed", "seconds", "warnings"), [("1M", 30 * DAY_S, 1), ("10m", 600, 0)])
-def test_heartbeats_are_kept_for_months_with_a_capital_m(typed, seconds, warnings):
-    config = read(f'shards.chat.keep_heartbeats = "{typed}"')
-    assert (config.shards[0].keep_heartbeats_s, len(config.warnings)) == (seconds, warnings)
+def test_heartbeats_may_be_kept_for_minutes():
+    assert read('shards.chat.keep_heartbeats = "10m"').shards[0].keep_heartbeats_s == 600
 
 
-def test_any_other_time_stays_in_minutes_with_a_warning(capsys):
-    config = read('detection.page_budget = "2M"')
-    assert config.detection.page_budget_s == parse_duration(None, None, "2M") == 120
-    assert '"60d"' in config.warnings[0]
-    assert '"60d"' in capsys.readouterr().err
+def test_an_option_that_may_mean_months_is_refused():
+    with pytest.raises(click.BadParameter, match='write "2min" or "60d"'):
+        parse_duration(None, None, "2M")
 
 
 @pytest.mark.parametrize("key", ["detection.tolerated_latency", "objectives.latency"])
@@ -56,6 +43,9 @@ def test_a_latency_above_the_deadline_loads_with_a_warning(key):
     ("line", "hint"),
     [
         ('journal.keep = "6 months"', '"180d"'),
+        ('journal.keep = "6m"', 'may mean minutes or months; write "6min" or "180d"'),
+        ('shards.chat.keep_heartbeats = "1 M"', 'write "1min" or "30d"'),
+        ('detection.page_budget = "2M"', 'write "2min" or "60d"'),
         ('journal.keep = "1y"', '"365d"'),
         ('journal.keep = "Forever"', '"3650d"'),
         ('shards.chat.keep_heartbeats = "forever"', "for no limit, write `false`"),

@@ -22,8 +22,7 @@ Canary reads `regions.toml`, or the file in `--config`. `canary init` writes a f
 `canary config` checks it, and warns of valid settings that can cause a false alert or prevent a true one.
 
 Write a duration as `"500ms"`, `"5s"`, `"1h30m"`, `"30d"` or `"2w"`, and a size as `"500MB"` or `"2GB"`.
-`"6M"` causes a warning: it is read as months in `keep` and `keep_heartbeats`, and elsewhere as minutes.
-In `keep`, `"1m"` to `"24m"` are months too. `"6min"` and `"180d"` are unambiguous.
+`"6M"` may mean months and is refused, as are `"1m"` to `"24m"` in `keep`. Write `"6min"` or `"180d"`.
 `NAME` is a name that you choose, of a-z, 0-9 and `-`. A key without a default is required, and an unknown key
 is an error. Without `[regions.NAME]`, one region called `here` watches all shards.
 
