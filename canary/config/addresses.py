@@ -1,22 +1,17 @@
 """Checks host names, and reads the address on which a server listens, such as "127.0.0.1:9464" or ":9464"."""
 
 import re
-import unicodedata
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
+
+import httpx
 
 PORT_MAX = 65535
 HOST_CHARS_MAX = 253
 """The maximum length of a host name in DNS."""
 LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 """A part of a host name between two dots. DNS also has names with an underscore, as have containers."""
-
-INVISIBLE = "[\u00ad\u034f\u180b-\u180e\u200b-\u200f\u2060-\u2064\ufe00-\ufe0f\ufeff]"
-"""Characters that a copied name can contain.
-
-Python leaves them out when it encodes the name, and HTTP clients reject them.
-"""
 
 INTERNAL_SUFFIXES = (".internal", ".local", ".localhost", ".svc", ".lan", ".arpa")
 
@@ -57,27 +52,15 @@ def listen_address(text: str) -> ListenAddress:
 def is_host(host: str | None) -> bool:
     """Return True if `host` has the form of a host name or an IP address. No DNS lookup is made.
 
-    A name may have letters of any language, but no symbols, which HTTP clients reject.
+    httpx encodes a name in another alphabet, and accepts almost any ASCII. So the result must also be a name
+    that DNS can have.
     """
-    if host is None:
-        return False
-    if ":" in host:
-        with suppress(ValueError):
-            return bool(IPv6Address(host))
-        return False
     try:
-        labels = host.encode("idna").decode().removesuffix(".").split(".")
-        is_plain = unicodedata.is_normalized("NFKC", host) and not re.search(INVISIBLE, host)
-        return is_plain and len(".".join(labels)) <= HOST_CHARS_MAX and all(map(_is_label, labels))
-    except UnicodeError:  # a label is empty, too long, or wrongly encoded
+        url = httpx.URL(host=host)
+        name = url.raw_host.decode().removesuffix(".") if url.host else ""
+    except (httpx.InvalidURL, UnicodeError):  # `host` raises the second for invalid Punycode
         return False
-
-
-def _is_label(label: str) -> bool:
-    if not LABEL.fullmatch(label):
-        return False
-    name = label[4:].encode().decode("punycode") if label.lower().startswith("xn--") else "a"
-    return all(letter == "-" or unicodedata.category(letter)[0] in "LMN" for letter in name)
+    return is_address(name) or (len(name) <= HOST_CHARS_MAX and all(map(LABEL.fullmatch, name.split("."))))
 
 
 def is_loopback(host: str) -> bool:

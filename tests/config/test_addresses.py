@@ -69,7 +69,7 @@ def test_a_host_is_an_address_or_a_name_in_any_language(name):
         "a b",
         "*.b",
         "::g",
-        "b.XN--a",
+        "XN--a.b",
         "\U0001f426.b",
         "a\u200bb",
     ],
