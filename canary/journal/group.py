@@ -97,12 +97,12 @@ class JournalGroup:
                     others = [found for other in later if (found := other.find(name))]
                     yield join_results([closed, *others])
 
-    def transitions_before(self, end_wall: float) -> Iterator[TransitionRow]:
-        """Yield all transitions before this Unix time, oldest first.
+    def transitions_before(self, end_wall: float, begin_wall: float = -inf) -> Iterator[TransitionRow]:
+        """Yield the transitions of all journals, as `Follower.transitions_before` selects them.
 
         Each has the name of its agent. Those about an incident have the id of the merged incident.
         """
-        streams = [self._transitions(number, end_wall) for number in range(len(self.journals))]
+        streams = [self._transitions(number, end_wall, begin_wall) for number in range(len(self.journals))]
         for _, rows in groupby(merge(*streams, key=_wall), key=_wall):
             known: list[Transition] = []
             for row in rows:
@@ -110,9 +110,9 @@ class JournalGroup:
                     known.append(row.event)
                     yield row
 
-    def _transitions(self, number: int, end_wall: float) -> Iterator[TransitionRow]:
+    def _transitions(self, number: int, end_wall: float, begin_wall: float) -> Iterator[TransitionRow]:
         name = self.names[number]
-        for row in self.journals[number].transitions_before(end_wall):
+        for row in self.journals[number].transitions_before(end_wall, begin_wall):
             event = row.event
             if isinstance(event, IncidentChanged):
                 merged = self._ids.get((name, event.incident.id), event.incident.id)

@@ -13,6 +13,7 @@ import msgspec
 
 from canary.events import (
     EVENT_NAMES,
+    Change,
     Closed,
     HeartbeatId,
     Incident,
@@ -258,7 +259,7 @@ class Follower:
     ) -> list[TransitionRow]:
         """Return up to `limit` transitions of the types `only` after `position`, oldest first."""
         return self._transitions(
-            f"position > ? AND {_any_of(only)} ORDER BY position LIMIT ?", position, limit
+            f"position > ? AND +{_any_of(only)} ORDER BY position LIMIT ?", position, limit
         )
 
     def last_transition(self, kind: type[Transition], up_to: int) -> TransitionRow | None:
@@ -322,14 +323,19 @@ class Follower:
             unpack_closed,
         )
 
-    def transitions_before(self, end_wall: float) -> Iterator[TransitionRow]:
-        """Yield all transitions before this Unix time, oldest first.
+    def transitions_before(self, end_wall: float, begin_wall: float = -inf) -> Iterator[TransitionRow]:
+        """Yield the transitions before `end_wall`, oldest first.
 
-        Rows are read one at a time, so memory does not grow with their number.
+        Of those before `begin_wall`, only the last of each type about each canary, build, shard and
+        unresolved incident is yielded. These give the state at that time. Rows are read one at a time, so
+        memory does not grow with their number.
         """
+        subject = "json_extract(CAST(body AS TEXT), '$.canary', '$.build', '$.shard', '$.incident.id')"
         return self._database.query(
-            "SELECT position, wall, event, body FROM transitions WHERE wall < ? ORDER BY position",
-            (end_wall,),
+            "SELECT position, wall, event, body FROM transitions WHERE wall < ? AND (wall >= ? OR position IN"
+            f" (SELECT max(position) FROM transitions WHERE wall < ? GROUP BY event, {subject})"
+            " AND json_extract(CAST(body AS TEXT), '$.change') IS NOT ?) ORDER BY position",
+            (end_wall, begin_wall, begin_wall, Change.RESOLVED.value),
             transition_row,
         )
 

@@ -84,10 +84,14 @@ INDEXES = (
         "position)"
     ),
     "CREATE INDEX IF NOT EXISTS heartbeats_failed ON heartbeats (position) WHERE failed",
+    "CREATE INDEX IF NOT EXISTS transitions_by_event ON transitions (event, wall)",
 )
 """The first index finds a heartbeat by its id. It begins with the sequence number, which is about the same
 for the new heartbeats of all senders. So they are written to the same few pages, and pages are most of the
 cost of a transaction.
+
+A query for the newest transitions writes `+event`, so that SQLite searches by position, and not through all
+events of a type.
 """
 
 SUMS_TABLE = """CREATE TABLE IF NOT EXISTS sums (
@@ -117,11 +121,11 @@ CREATE TABLE open (heartbeat TEXT PRIMARY KEY, sent_wall REAL NOT NULL, body BLO
 CREATE TABLE heartbeats (
     position INTEGER PRIMARY KEY AUTOINCREMENT, heartbeat TEXT NOT NULL, shard TEXT NOT NULL,
     due_wall REAL NOT NULL, failed INTEGER NOT NULL, body BLOB NOT NULL);
-{"; ".join(INDEXES)};
 CREATE TABLE incidents (
     id TEXT PRIMARY KEY, opened_wall REAL NOT NULL, resolved_wall REAL, body BLOB NOT NULL) WITHOUT ROWID;
 CREATE TABLE transitions (
     position INTEGER PRIMARY KEY AUTOINCREMENT, wall REAL NOT NULL, event TEXT NOT NULL, body BLOB NOT NULL);
+{"; ".join(INDEXES)};
 CREATE TABLE cursors (
     name TEXT PRIMARY KEY, position INTEGER NOT NULL,
     follows TEXT NOT NULL DEFAULT 'heartbeats') WITHOUT ROWID;
@@ -135,7 +139,7 @@ FOLLOWED = {
     "heartbeats": "heartbeats WHERE NOT failed",
     "failures": "heartbeats WHERE failed",
     "transitions": "transitions WHERE true",
-    "incidents": f"transitions WHERE event = '{EVENT_NAMES[IncidentChanged]}'",
+    "incidents": f"transitions WHERE +event = '{EVENT_NAMES[IncidentChanged]}'",
     "probes": "probes WHERE true",
     "attempts": "attempts WHERE true",
 }

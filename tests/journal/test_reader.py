@@ -2,7 +2,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Blind, Change, Closed, IncidentChanged, Stalled, Verdict
+from canary.events import Attached, Blind, Change, Closed, IncidentChanged, Stalled, Verdict
 from canary.journal import Author, JournalError, JournalTimeout, follow, open_journal
 from tests.journal.journals import execute, opened, written
 from tests.outputs.records import (
@@ -197,6 +197,15 @@ def test_transitions_before_a_time_are_read_in_order(path):
     with follow(path) as follower:
         rows = list(follower.transitions_before(WALL_OFFSET_S + 103))
     assert [row.wall for row in rows] == [WALL_OFFSET_S + 101, WALL_OFFSET_S + 102]
+
+
+def test_of_the_time_before_a_period_only_the_last_state_is_read(path):
+    renewals = [Attached(FAR, float(at), "n1", "good-1", "c1") for at in range(50)]
+    ended = [incident_changed(Change.OPENED, at=60.0), incident_changed(Change.RESOLVED, at=70.0)]
+    written(path, *renewals, *ended, *(alarm(at=float(at)) for at in (80, 90, 101, 102)))
+    with follow(path) as follower:
+        rows = list(follower.transitions_before(WALL_OFFSET_S + 103, WALL_OFFSET_S + 100))
+    assert [row.wall - WALL_OFFSET_S for row in rows] == [49, 90, 101, 102]
 
 
 def test_heartbeats_can_be_read_newest_first_and_in_part(path):

@@ -100,8 +100,8 @@ class _Texts(Counter[str]):
 class ReportBuilder:
     """A builder for a report, which counts the events and messages of a period.
 
-    First pass all events to `observe`, in order, until the end of the period. Begin with the oldest known
-    event, because earlier events show the state in which the period began. Then pass the sums of the period
+    First pass all events to `observe`, in order, until the end of the period. Begin with the earlier
+    events that show the state in which the period began. Then pass the sums of the period
     to `add`, in order of time and at most `sum_width_s` wide. Then call `report`.
     """
 

@@ -7,14 +7,18 @@ from canary.journal import Transition
 from canary.journal.availability import stored_plan
 from canary.journal.group import JournalRecords
 from canary.journal.sums.reading import followers
+from canary.outputs.report.timeline import TimeSpan
 
 
 def own_transitions(
-    journal: JournalRecords, incident: Incident | None, end_wall: float
+    journal: JournalRecords, incident: Incident | None, shown: TimeSpan
 ) -> Iterator[tuple[Transition, str]]:
-    """Yield each transition before a Unix time, with its agent. Without an incident, yield all."""
-    foreign = _foreign_canaries(journal, incident, end_wall) if incident else set()
-    for row in journal.transitions_before(end_wall):
+    """Yield the transitions that give the state at the begin of `shown`, and then those within it.
+
+    Each comes with its agent. Without an incident, those of all shards are yielded.
+    """
+    foreign = _foreign_canaries(journal, incident, shown) if incident else set()
+    for row in journal.transitions_before(shown.end_wall, shown.begin_wall):
         if incident is None or _is_own(row.event, incident.shards, foreign):
             yield row.event, row.agent
 
@@ -32,7 +36,7 @@ def _is_own(event: Transition, shards: Collection[str], foreign: Collection[Cana
     return True
 
 
-def _foreign_canaries(journal: JournalRecords, incident: Incident, end_wall: float) -> set[CanaryName]:
+def _foreign_canaries(journal: JournalRecords, incident: Incident, shown: TimeSpan) -> set[CanaryName]:
     """Return the canaries of other shards. A stored plan has only members; the rest share their nodes."""
     plans = filter(None, (stored_plan(follower, incident.opened_wall) for follower in followers(journal)))
     members = [member for plan in plans for member in (*plan.members, *plan.remote_senders)]
@@ -40,7 +44,7 @@ def _foreign_canaries(journal: JournalRecords, incident: Incident, end_wall: flo
     if not foreign:
         return foreign
     own = {member.name for member in members} - foreign
-    events = (row.event for row in journal.transitions_before(end_wall))
+    events = (row.event for row in journal.transitions_before(shown.end_wall, shown.begin_wall))
     sessions = {(event.canary, event.node) for event in events if isinstance(event, Attached)}
     foreign_nodes = _nodes_of(foreign, sessions) - _nodes_of(own, sessions)
     return foreign | {canary for canary, node in sessions if node in foreign_nodes}

@@ -156,7 +156,7 @@ def _read(journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident:
     plans = _plans(journal, counted.end_wall, incident)
     period_s = max((plan.period_s for plan in plans), default=0.0)
     builder = ReportBuilder(shown, counted, incident, regions, narrowest_s, period_s)
-    for event, agent in own_transitions(journal, incident, shown.end_wall):
+    for event, agent in own_transitions(journal, incident, shown):
         builder.observe(event, agent)
     before = TimeSpan(shown.begin_wall, counted.begin_wall)
     after = TimeSpan(counted.end_wall, shown.end_wall)
@@ -185,7 +185,7 @@ def _count_probes(
     journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident
 ) -> ReportBuilder:
     builder = ReportBuilder(shown, counted, incident, narrowest_s=MINUTE)
-    for event, agent in own_transitions(journal, incident, shown.end_wall):
+    for event, agent in own_transitions(journal, incident, shown):
         if not isinstance(event, Skipped):
             builder.observe(event, agent)
     for slot_sum in probe_sums_between(journal, shown.begin_wall, shown.end_wall, builder.sum_width_s):
