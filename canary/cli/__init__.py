@@ -12,7 +12,6 @@ import sys
 import click
 
 import canary
-from canary.cli.environment import ignore_invalid_numbers
 from canary.cli.group import LazyGroup, exit_if_output_is_lost
 from canary.memory import tune_for_command
 
@@ -90,7 +89,6 @@ def main() -> None:
         # With LANG=C a node's name may have letters that cannot be encoded.
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
-    ignore_invalid_numbers(os.environ, lambda line: click.echo(f"canary: {line}", err=True))
     # Browsers accept longer headers in a handshake, and more of them, than websockets does by default.
     os.environ.setdefault("WEBSOCKETS_MAX_LINE_LENGTH", "102400")
     os.environ.setdefault("WEBSOCKETS_MAX_NUM_HEADERS", "1024")
@@ -98,7 +96,6 @@ def main() -> None:
         with exit_if_output_is_lost():  # of --help
             cli()
     except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - any error that gets here is a bug
-        from canary.cli.bug_report import BUG_EXIT_CODE, print_bug_report  # here because it loads trio
+        from canary.cli.bug_report import report_crash  # here because it loads trio
 
-        print_bug_report(error)
-        sys.exit(BUG_EXIT_CODE)
+        sys.exit(report_crash(error))

@@ -10,7 +10,6 @@ from pathlib import Path
 import click
 from dotenv.parser import parse_stream
 
-from canary.cli.environment import ignore_invalid_numbers
 from canary.loading.encoding import read_text
 
 
@@ -21,11 +20,6 @@ def load_env_file(path: Path) -> None:
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise click.BadParameter(f"{path}: {reason}", param_hint="--env-file") from None
-    ignore_invalid_numbers(os.environ, _warn)
-
-
-def _warn(text: str) -> None:
-    click.echo(f"canary: {text}", err=True)
 
 
 def _assignments(path: Path) -> Iterator[tuple[str, str]]:

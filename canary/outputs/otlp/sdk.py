@@ -27,10 +27,15 @@ from opentelemetry.util.types import Attributes
 _SAMPLED = TraceFlags(TraceFlags.SAMPLED)
 _NO_LIMITS = SpanLimits(
     max_attributes=SpanLimits.UNSET,
+    max_events=SpanLimits.UNSET,
     max_links=SpanLimits.UNSET,
     max_span_attributes=SpanLimits.UNSET,
+    max_event_attributes=SpanLimits.UNSET,
+    max_link_attributes=SpanLimits.UNSET,
+    max_attribute_length=SpanLimits.UNSET,
     max_span_attribute_length=SpanLimits.UNSET,
 )
+"""The SDK would read each limit that is not given here from a variable OTEL_*_LIMIT."""
 
 _NEXT_IDS = ContextVar[tuple[int, int]]("next ids")
 """The ids of the next span's trace, and of that span."""
