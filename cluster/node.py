@@ -115,7 +115,9 @@ class Node:
         node does not catch up in time.
         """
         self._store = await Store.connect(self.settings.nats_url, self.settings.name)
-        await self.store.join(self.settings.replicas, self.view.apply)
+        newest = await self.store.join(self.settings.replicas, self.view.apply)
+        # A full stream takes seconds to arrive, and the answer to any request would wait behind it.
+        await self.view.wait_for(newest)
         await self.store.on_live(self._on_live)
         await self.store.serve_requests(self.settings.name, self._on_watch_request)
         # A subscription is active once the nats-server has answered a request that was sent after it.

@@ -121,18 +121,19 @@ class Store:
         """Wait until the nats-server has received everything that was sent so far."""
         await self._client.flush()
 
-    async def join(self, replicas: int, apply: Callable[[int, dict[str, Any]], None]) -> None:
+    async def join(self, replicas: int, apply: Callable[[int, dict[str, Any]], None]) -> int:
         """Open the stream of the shard, creating it if necessary, and subscribe to it.
 
         From then on `apply(sequence, event)` is called once for each stored event, in order, beginning with
-        the oldest. Raises nats.errors.Error if the stream is not available within 20 s.
+        the oldest. Returns the sequence number of the newest so far. Raises nats.errors.Error if the stream
+        is not available within 20 s.
         """
         deadline = asyncio.get_running_loop().time() + STREAM_READY_TIMEOUT_S
         while True:
             try:
-                await self._open_stream(replicas)
+                newest = await self._open_stream(replicas)
                 await self._follow(apply)
-                return
+                return newest
             except StoreError:
                 # While the shard elects its leaders, JetStream refuses requests, reports an unknown stream,
                 # or does not answer.
@@ -140,7 +141,7 @@ class Store:
                     raise
                 await asyncio.sleep(RETRY_PAUSE_S)
 
-    async def _open_stream(self, replicas: int) -> None:
+    async def _open_stream(self, replicas: int) -> int:
         config = StreamConfig(
             name=STREAM,
             subjects=["chat.>"],
@@ -151,12 +152,13 @@ class Store:
         stream = self._client.jetstream(timeout=OPEN_TIMEOUT_S)
         await stream.add_stream(config)
         # Only the leader of the stream answers this request, so an answer proves that there is one.
-        await stream.stream_info(STREAM)
+        newest = (await stream.stream_info(STREAM)).state.last_seq
         # The nats-server of this node may learn only now which server leads the stream, and until then
         # appends would fail. The leader refuses this one because of its wrong expectation, so nothing is
         # stored.
         with suppress(APIError):
             await stream.publish(CHANGES_SUBJECT, stream="another stream")
+        return newest
 
     async def _follow(self, apply: Callable[[int, dict[str, Any]], None]) -> None:
         async def on_stored(message: Msg) -> None:

@@ -75,9 +75,10 @@ def test_opening_the_stream_stores_nothing(tmp_path):
         server = await start_server(want_nats_server(), layout, node, tmp_path, tmp_path / "stderr")
         try:
             store = await connect(node)
-            await store.join(1, lambda sequence, event: None)
+            assert await store.join(1, lambda sequence, event: None) == 0
             assert await store.last_sequence() == 0
             assert await store.append({"type": "message.new"}) == 1
+            assert await store.join(1, lambda sequence, event: None) == 1
             await store.close()
         finally:
             await server.terminate(HANG_S)
