@@ -5,8 +5,6 @@ from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 
-import httpx
-
 PORT_MAX = 65535
 HOST_CHARS_MAX = 253
 """The maximum length of a host name in DNS."""
@@ -55,6 +53,8 @@ def is_host(host: str | None) -> bool:
     httpx encodes a name in another alphabet, and accepts almost any ASCII. So the result must also be a name
     that DNS can have.
     """
+    import httpx  # here because commands that read no configuration must start fast
+
     try:
         url = httpx.URL(host=host)
         name = url.raw_host.decode().removesuffix(".") if url.host else ""
