@@ -27,8 +27,6 @@ One open incident:
     symptom.py              locates one kind of failure; `lookup_results.py` names it
     trial_counts.py         counts its trials since the onset
     diagnosis.py            its present and its past, each as in `symptom_summary.py`
-    present_trials.py       which trials show its present; `healed.py` leaves out repaired nodes
-    scope_choice.py         whether its scope still fits these
     present_summary.py      the error text, kind and examples of its present
     concurrent_symptoms.py  what one symptom means for another
     leading_symptom.py      which symptom the record states

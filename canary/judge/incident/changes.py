@@ -36,6 +36,7 @@ def _findings(failure: FailureRecord) -> dict[str, object]:
         "earlier scope": failure.earlier and _scope_text(failure.earlier[-1]),
         "nodes": ", ".join(scope_nodes(failure.scope)),
         "down": ", ".join([*failure.down_shards, *failure.down_nodes]),
+        "doubt": ", ".join(rule.doubt.value for rule in failure.scope.rules if rule.doubt),
         "pattern": failure.pattern,
         "looked up": has_lookups(failure),
         "deployed": ", ".join(sorted({deploy.build for deploy in failure.deploys})),

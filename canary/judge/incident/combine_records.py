@@ -332,6 +332,7 @@ def _add_rule(rule: Rule, rules: list[Rule]) -> None:
                 Rate.sum_of([known.inside, rule.inside]),
                 node_names(known.sender_nodes + rule.sender_nodes),
                 node_names(known.receiver_nodes + rule.receiver_nodes),
+                rule.basis if known.doubt else known.basis,  # it is certain if one agent is
             )
             return
     rules.append(rule)

@@ -17,7 +17,7 @@ from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.ending.course import Ending
 from canary.judge.incident.lookup_results import LookupResults
 from canary.judge.incident.symptom import Symptom
-from canary.judge.place.patterns import Patterns
+from canary.judge.timeline import Timeline
 
 LOOKUP_DELAY_S = 30.0
 """Lookups that fail within this time after heartbeats did may have the same cause."""
@@ -42,17 +42,17 @@ class SymptomSet:
         self.endings = {kind: symptom.ending(now) for kind, symptom in self.by_alarm.items()}
         self.newest_at = max(ending.last_failure_at for ending in self.endings.values())
 
-    def follow_patterns(self, patterns: Patterns, lookups: LookupResults) -> None:
-        """Update the pattern of each symptom, and whether the store is split."""
-        for symptom in self.by_alarm.values():
-            patterns.follow(symptom, self.period_s)
+    def follow_split_store(self, timeline: Timeline, lookups: LookupResults) -> None:
+        """Update whether the store is split."""
         missing = self.by_alarm.get(Kind.UNDELIVERED)
         if missing is None:
             return
         # The sign of a split store is that lookups miss heartbeats from the very beginning of the failure.
         # Once it is seen, it holds for the rest of the incident.
-        if not self._has_split_store and patterns.are_balanced(missing.shards):
-            early = [trial for trial in missing.latest if trial.due_at < missing.onset_at + LOOKUP_DELAY_S]
+        if not self._has_split_store and timeline.balanced.issuperset(missing.shards):
+            early = [
+                trial for trial in missing.location.latest if trial.due_at < missing.onset_at + LOOKUP_DELAY_S
+            ]
             self._has_split_store = any(trial.heartbeat in lookups.unfound for trial in early)
         if missing.pattern and missing.is_split and self._has_split_store:
             missing.pattern = replace(missing.pattern, is_history_incomplete=True)

@@ -17,8 +17,7 @@ from canary.events import ASPECTS, UNKNOWN, End, Kind, Labels, Rate, Route, Rule
 from canary.functions import TEXT
 from canary.judge.incident.error_texts import usual_reason
 from canary.judge.place.explain import explain
-from canary.judge.place.place import WORKING_SHARE
-from canary.judge.place.scope import covers, gain
+from canary.judge.place.scope import WORKING_SHARE, covers, gain
 from canary.judge.record.rates import contrast
 from canary.judge.record.trial_record import TrialRecord, cells_of
 

@@ -63,7 +63,6 @@ from canary.judge.incident.stages import Stages, paging_kinds
 from canary.judge.incident.timing import TrialTiming
 from canary.judge.incident_ids import DistinctIds, NewId
 from canary.judge.place.network import Paths
-from canary.judge.place.patterns import Patterns
 from canary.judge.place.scope import spell
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import Results, TrialHistory, single_results
@@ -183,7 +182,6 @@ class Incidents:
             history=self._history,
             lookups=self._lookups,
             failed_calls=failed_calls,
-            patterns=Patterns(self.timeline, self._history),
             retests=self._retests,
             witnesses=self._witnesses,
             checks=DoubtChecks(self._history, failed_calls, self._timing, self._wall_offset_s),

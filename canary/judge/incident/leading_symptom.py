@@ -12,7 +12,7 @@ symptom leads, with these exceptions:
 Each symptom has two summaries for this: `present`, and `past` for its whole time.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -20,23 +20,18 @@ from canary.events import (
     ASPECTS,
     GRAVITY,
     Aspect,
-    Conjunction,
     FailureRecord,
     Kind,
-    Labels,
     Outage,
-    Rule,
-    Scope,
     severity_of,
 )
-from canary.judge.incident.cause import BETWEEN_NODES
 from canary.judge.incident.concurrent_symptoms import SymptomSet
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes, is_brief
 from canary.judge.incident.separation import Attribution
-from canary.judge.place.evident import nodes_in
+from canary.judge.place.locate import stated_scope
 from canary.judge.place.outages import STEADY_S, Outages
-from canary.judge.place.scope import add_region, covers
+from canary.judge.place.scope import add_region
 
 
 class LeadingSymptom:
@@ -81,15 +76,15 @@ class LeadingSymptom:
         leading = summaries[leader.alarm]
         with_lookups = summaries.get(Kind.UNDELIVERED, leading)
         other_scopes = [summary.scope for summary in summaries.values() if summary is not leading]
-        scope = _with_node_first(leading.scope, other_scopes)
+        scope = stated_scope(leading.scope, other_scopes, before.shards, leader.counts.labels())
         # Only the scope of lost sessions names the region from which this agent connects.
         region_of = self._region_of if ASPECTS[leading.kind] is Aspect.SESSION else {}
         return replace(
             before,
             kind=leading.kind,
             also=tuple(sorted(kinds - {leading.kind}, key=GRAVITY.index)),
-            scope=add_region(_without_other_shards(scope, before.shards, leader.counts.labels()), region_of),
-            earlier=tuple(add_region(earlier, region_of) for earlier in leader.earlier),
+            scope=add_region(scope, region_of),
+            earlier=tuple(add_region(earlier, region_of) for earlier in leader.location.earlier),
             stored=with_lookups.stored,
             replayed=with_lookups.replayed,
             unfound=with_lookups.unfound,
@@ -140,55 +135,3 @@ def _present_rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:
 def _overall_rank(symptom: DiagnosedSymptom) -> tuple[int, bool]:
     """Return a key that is lowest for the gravest symptom. In a tie, one with a place comes first."""
     return GRAVITY.index(symptom.kind), not symptom.past.scope.rules
-
-
-def _with_node_first(scope: Scope, others: Sequence[Scope]) -> Scope:
-    """Return `scope`, with a node in place of "between nodes" if the scopes of other symptoms name that node.
-
-    A rule lists conditions that fit its trials equally well, and alerts show the first. For example, node a
-    of two accepts no sends, and misses the messages from b. These are then all messages between nodes, so
-    both conditions fit. The node is the more useful one.
-    """
-    named_nodes = set[str]().union(*map(nodes_in, others))
-
-    def names_node(place: Conjunction) -> bool:
-        return any(attribute.endswith(".node") and value in named_nodes for attribute, value in place)
-
-    rules = []
-    for rule in scope.rules:
-        if rule.conjunctions[0] == BETWEEN_NODES:
-            nodes_first = sorted(rule.conjunctions, key=names_node, reverse=True)
-            rules.append(replace(rule, conjunctions=tuple(nodes_first)))
-        else:
-            rules.append(rule)
-    return replace(scope, rules=tuple(rules))
-
-
-def _without_other_shards(scope: Scope, shards: Collection[str], tested: Collection[Labels]) -> Scope:
-    """Return a scope without the rules and nodes of other shards.
-
-    A symptom counts the trials of all shards, because the healthy ones narrow its scope. So it also finds the
-    failures of a shard that has raised no alarm, and which the incident does not list.
-    """
-    foreign = [labels for labels in tested if labels.shard not in shards]
-    if not foreign:
-        return scope
-    own = [labels for labels in tested if labels.shard in shards]
-    foreign_nodes = _tested_nodes(foreign) - _tested_nodes(own)
-    rules = []
-    for rule in scope.rules:
-        # The rule of an earlier run may cover no trial yet, and stays.
-        if _covers_any(rule, foreign) and not _covers_any(rule, own):
-            continue
-        senders = tuple(node for node in rule.sender_nodes if node not in foreign_nodes)
-        receivers = tuple(node for node in rule.receiver_nodes if node not in foreign_nodes)
-        rules.append(replace(rule, sender_nodes=senders, receiver_nodes=receivers))
-    return replace(scope, rules=tuple(rules))
-
-
-def _covers_any(rule: Rule, tested: Collection[Labels]) -> bool:
-    return any(covers(rule, labels) for labels in tested)
-
-
-def _tested_nodes(tested: Collection[Labels]) -> set[str]:
-    return {labels.sender.node for labels in tested} | {labels.receiver.node for labels in tested}

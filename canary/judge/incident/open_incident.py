@@ -73,11 +73,11 @@ from canary.judge.incident.silence import ShardSilence
 from canary.judge.incident.trial_counts import Exclusion
 from canary.judge.place.network import is_same_network_fault
 from canary.judge.place.outages import STEADY_S, Outages, down_nodes
-from canary.judge.place.patterns import Patterns
 from canary.judge.place.scope import covers, remove_region
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import TrialChange, TrialHistory
 from canary.judge.record.trial_record import ARRIVED, TrialRecord
+from canary.judge.timeline import Timeline
 from canary.judge.timeline.rollouts import uses_new_nodes
 
 CELLS_PER_S = 500
@@ -139,7 +139,7 @@ class OpenIncident:
     @property
     def changed_at(self) -> float:
         """When the extent of the failure last changed, or -inf."""
-        switched_at = max(symptom.switched_at for symptom in self.symptoms.values())
+        switched_at = max(symptom.location.switched_at for symptom in self.symptoms.values())
         return max(
             switched_at,
             self._silence.began_at,
@@ -220,15 +220,15 @@ class OpenIncident:
         return is_due_each_second or wall - self.failure.counted_wall >= pause_s
 
     def evaluate(
-        self, history: TrialHistory, lookups: LookupResults, patterns: Patterns, wall: float
+        self, history: TrialHistory, lookups: LookupResults, timeline: Timeline, wall: float
     ) -> None:
         """Locate and name each symptom from the trials so far. `wall` is the present Unix time."""
         self._silence.update(self.symptoms.values(), self._symptoms.period_s)
+        begin_at = max(self._course.recovered_at, self._silence.began_at)
         for symptom in self.symptoms.values():
-            symptom.evaluate(lookups)
-            symptom.diagnose(history, lookups, max(self._course.recovered_at, self._silence.began_at))
+            symptom.diagnose(history, timeline, lookups, begin_at, self._symptoms.period_s)
         self.attribution.find_cause(self.failure)
-        self._symptoms.follow_patterns(patterns, lookups)
+        self._symptoms.follow_split_store(timeline, lookups)
         self.failure = replace(self.failure, counted_wall=wall)
 
     def update_times(self, calls: FailedCalls, now: float) -> None:
@@ -336,7 +336,6 @@ class OpenIncident:
         own_places = self.attribution.places(fault.kind)
         symptom.exclude(owner.failure.id, Exclusion(owner.attribution.places(fault.kind), own_places), past)
         self._leave_shards(symptom, fault, has_own_places=bool(own_places))
-        symptom.located = symptom.scope
         self.attribution.find_cause(self.failure)
         self._correct_onset(fault, past, symptom.tolerated)
 

@@ -319,7 +319,7 @@ def _without_whole_shards(faults: Sequence[Fault], own_shards: set[str]) -> list
 def faults_of(symptom: DiagnosedSymptom) -> Iterator[Fault]:
     """Yield a fault for each place of the symptom."""
     labels = symptom.counts.labels()
-    for rule in symptom.located.rules:
+    for rule in symptom.location.located.rules:
         place = place_of(rule, labels)
         # The place "between nodes" has all nodes, so only its routes can show that one outage explains it.
         routes = tuple(symptom.affected) if rule.conjunctions[0] == BETWEEN_NODES else ()

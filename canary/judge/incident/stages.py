@@ -27,7 +27,6 @@ from canary.judge.incident.lookup_results import LookupResults
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.timing import TrialTiming
 from canary.judge.place.network import Paths
-from canary.judge.place.patterns import Patterns
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import TrialHistory
 from canary.judge.share.meter import Meter
@@ -43,7 +42,6 @@ class Stages:
     history: TrialHistory
     lookups: LookupResults
     failed_calls: FailedCalls
-    patterns: Patterns
     retests: Retests
     witnesses: Witnesses
     checks: DoubtChecks
@@ -59,7 +57,7 @@ class Stages:
     def update(self, incident: OpenIncident, incidents: Sequence[OpenIncident], now: float) -> None:
         """Run the stages 1 to 6."""
         incident.set_schedule(self.timing.schedule(incident.failure.shards))
-        incident.evaluate(self.history, self.lookups, self.patterns, now + self.wall_offset_s)
+        incident.evaluate(self.history, self.lookups, self.timing.timeline, now + self.wall_offset_s)
         self.follow(incident, incidents, now)
 
     def follow(self, incident: OpenIncident, incidents: Sequence[OpenIncident], now: float) -> None:

@@ -14,13 +14,24 @@ For example, node b stops delivering to other nodes. The `alarm` is `undelivered
 heartbeats in the store either, the `kind` becomes `lost`. Only arrivals from b can end the symptom.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from math import inf
 from typing import Final
 
 from canary.config import Detection
-from canary.events import ASPECTS, Alarm, Aspect, FailureRecord, HeartbeatId, IncidentId, Kind, Oracle, Rate
+from canary.events import (
+    ASPECTS,
+    Alarm,
+    Aspect,
+    FailureRecord,
+    HeartbeatId,
+    IncidentId,
+    Kind,
+    Oracle,
+    Rate,
+    Scope,
+)
 from canary.judge.incident.ending.course import Ending
 from canary.judge.incident.ending.deciding_trials import DecidingTrials
 from canary.judge.incident.ending.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
@@ -30,8 +41,8 @@ from canary.judge.incident.error_texts import usual_reason
 from canary.judge.incident.lookup_results import LookupResults
 from canary.judge.incident.symptom_summary import SymptomSummary
 from canary.judge.incident.trial_counts import EXAMPLES_MAX, Exclusion, TrialCounts
-from canary.judge.place.explain import explain
-from canary.judge.place.scope import RuleSet, carried_loss, loss_of, matches, overall_loss, rated, rule_set
+from canary.judge.place.locate import Location, first_location
+from canary.judge.place.scope import carried_loss, loss_of, matches, overall_loss
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.trial_record import TrialRecord, source_of
 from canary.judge.timeline import Timeline
@@ -39,9 +50,6 @@ from canary.judge.timeline import Timeline
 REPAIR_S = 5.0
 """The error texts of this time before the last failure are ignored. They may come from the restart that has
 repaired the chat."""
-
-EARLIER_MAX = 8
-"""Earlier scopes that an incident keeps. A rollout over three nodes has two."""
 
 NOUNS = {
     Aspect.LIVE: "outcomes",
@@ -96,13 +104,7 @@ class Symptom:
         """The shards that have raised an alarm for this failure."""
         self.affected: Final = set(self._carried.routes)
         """Routes that failed inside the scope. Their trials decide when the failure is over."""
-        self.scope = self._carried.scope
-        self.earlier = carried.earlier if carried else ()
-        """The scopes that it had before."""
-        self._last_found: RuleSet | None = None
-        """The rules that the last evaluation has found. They replace the scope if the next one does too."""
-        self._rescoped_at = -inf
-        """The due time of the newest failed trial when the rules of the scope last changed."""
+        self.location = first_location(carried)
 
         # When it began and ended.
         self.onset_at = -inf if is_carried else inf
@@ -112,6 +114,10 @@ class Symptom:
         self._paged_at = -inf
         self._deciding = DecidingTrials(alarm, self.counts, self.shards, self.affected)
         self.end = self._new_end(detection, is_carried)
+
+    @property
+    def scope(self) -> Scope:
+        return self.location.scope
 
     def _new_end(self, detection: Detection, is_carried: bool) -> SymptomEnd:
         recovery = Recovery(
@@ -162,23 +168,20 @@ class Symptom:
         self.end.note(after, had_failed, failed)
 
     def exclude(self, other: IncidentId, exclusion: Exclusion, past: Iterable[TrialRecord]) -> None:
-        """Remove the trials of the incident `other` from the counts, the affected routes and the scope."""
+        """Remove the trials of the incident `other` from the counts and the affected routes."""
         if self.counts.exclusions.get(other) == exclusion:
             return
         failed_before = self.counts.failed_routes()
         self.counts.exclude(other, exclusion, past)
         self.affected.difference_update(failed_before - self.counts.failed_routes())
-        self._narrow_scope()
 
     # --- name and scope
 
-    def evaluate(self, audit: LookupResults) -> None:
-        """Update `kind`, `scope` and the `affected` routes from all trials so far."""
+    def evaluate(self, audit: LookupResults, locate: Callable[[], Location]) -> None:
+        """Update `kind`, `location` and the `affected` routes from all trials so far."""
         self.has_news = self.counts.take_news()
-        # Only a further failure can change the scope. Clean trials after the end of a failure show that it is
-        # over, not where it was.
+        self.location = locate()
         if self.has_news:
-            self._update_scope()
             self.end.recovery.note_scope_loss(loss_of(self.scope))
         self._add_affected_routes()
         self._update_kind(audit)
@@ -188,33 +191,8 @@ class Symptom:
     @property
     def is_settled(self) -> bool:
         """True if it has a scope, and the next evaluation need not confirm another scope or kind."""
-        is_scope_settled = bool(self.scope.rules) and self._last_found == rule_set(self.scope)
         is_kind_settled = self.alarm is not Kind.UNDELIVERED or self.looked_up.kind is self.kind
-        return is_scope_settled and is_kind_settled
-
-    def _update_scope(self) -> None:
-        cells = self.counts.rates_by_labels()
-        found = explain(cells, self.tolerated, ASPECTS[self.alarm])
-        rules_before = rule_set(self.scope)
-        # In the first seconds of a rollout's stage there are few heartbeats. So a new scope must be found
-        # twice in a row.
-        is_confirmed = bool(found.rules) and rule_set(found) == self._last_found
-        self._last_found = rule_set(found)
-        if not self.scope.rules or self._last_found == rules_before:
-            self.scope = found  # the first scope, or the same one with new rates
-        elif is_confirmed:
-            self.earlier = (*self.earlier, self.scope)[-EARLIER_MAX:]
-            self.scope = found
-        else:
-            self.scope = rated(self.scope, cells)  # the old rules, with the present counts
-        if rule_set(self.scope) != rules_before:
-            self._rescoped_at = self.counts.newest_at
-
-    def _narrow_scope(self) -> None:
-        """Remove the rules of another incident from the scope. That adds nothing to `earlier`."""
-        found = explain(self.counts.rates_by_labels(), self.tolerated, ASPECTS[self.alarm])
-        if found.rules and set(found.places) <= set(self.scope.places):
-            self.scope, self._last_found = found, rule_set(found)
+        return self.location.is_settled and is_kind_settled
 
     def _add_affected_routes(self) -> None:
         places = self.scope.places or [()]  # without a place, every failed route is affected
@@ -251,7 +229,7 @@ class Symptom:
 
     def ending(self, now: float) -> Ending:
         """Return how near the failure is to its end: when it last failed, and the state of its recovery."""
-        return self.end.ending(self._rescoped_at, now)
+        return self.end.ending(self.location.rescoped_at, now)
 
     def recovery(self, now: float, hold_s: float) -> str | None:
         """Return a sentence that says why the failure is over, or None if it is not.

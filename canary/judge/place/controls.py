@@ -1,5 +1,9 @@
 """Decides whether trials *show* a place: whether others have worked while those in the place failed.
 
+`explain.py` compares failure rates and ignores time. If a whole chat stalls while its sessions happen to
+be old, it blames old sessions. So a node, a canary or a property is named only if other trials have worked at
+the same time. Builds are exempt: during a rollout, the difference between before and after is the evidence.
+
     trial      the result of one test, such as a delivery
     literal    one condition, such as `sender.node=a`
     place      literals that must all hold. A scope lists the places of a failure
@@ -20,8 +24,11 @@ from collections.abc import Iterable, Sequence, Set
 from statistics import fmean
 from typing import NamedTuple
 
-from canary.events import UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
-from canary.judge.place.scope import PROPERTIES, matches, outside
+from msgspec.structs import replace
+
+from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
+from canary.judge.place.explain import explain
+from canary.judge.place.scope import PROPERTIES, Cells, matches, outside, rated
 from canary.judge.record.rates import NEARLY_ALL, contrast
 from canary.judge.record.trial_record import TrialRecord
 
@@ -66,7 +73,76 @@ class _HeartbeatResult(NamedTuple):
 _Results = Sequence[_HeartbeatResult]
 
 
-def is_place_shown(
+class ShownPlaces:
+    """The places of one kind of failure that are shown, during one evaluation.
+
+    Pass a scope to `with_shown_properties`, and its result to `shown_part`. In both, `trials` are the
+    evidence, and `cells` have the failure rate of each combination of labels.
+
+    `tolerated` is the failure rate of a healthy shard. `shown` are the places that earlier trials have shown.
+    All `senders` must be tested before a failure is shown to be everywhere.
+    """
+
+    def __init__(
+        self, kind: Kind, tolerated: float, shown: Iterable[Conjunction] = (), senders: Set[str] = frozenset()
+    ) -> None:
+        self._kind = kind
+        self._tolerated = tolerated
+        self.shown = set(shown)
+        self._senders = senders
+
+    def with_shown_properties(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
+        """Return `scope` if its places with properties are shown. Else find one without those properties."""
+        unshown: set[str] = set()
+        for place in scope.places:
+            if _properties_in(place) and not self._check_and_remember(place, scope, trials):
+                unshown |= _properties_in(place)
+        if not unshown:
+            return scope
+        return explain(cells, self._tolerated, ASPECTS[self._kind], unshown)
+
+    def shown_part(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
+        """Return `scope` without the rules that are not shown. Its rates are from `cells`.
+
+        A rule lists equivalent places, the best first, and stays if that one is shown. An equivalent place
+        that names a further property stays only if it is shown too.
+        """
+        rules = []
+        for rule in scope.rules:
+            best, *equivalents = rule.conjunctions
+            if not self._check_and_remember(best, scope, trials):
+                continue
+            kept = [best]
+            for place in equivalents:
+                adds_no_property = _properties_in(place) <= _properties_in(best)
+                if adds_no_property or self._check_and_remember(place, scope, trials):
+                    kept.append(place)
+            rules.append(replace(rule, conjunctions=tuple(kept)))
+        shown = Scope(tuple(rules), scope.outside)
+        return shown if len(rules) == len(scope.rules) else rated(shown, cells)
+
+    def _check_and_remember(self, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord]) -> bool:
+        """Return True if a place is shown, and remember the result.
+
+        A place without properties stays shown. A place with properties is checked again,
+        because the other trials may have begun to fail.
+        """
+        was_shown = place in self.shown
+        if was_shown and not _properties_in(place):
+            return True
+        if place:
+            is_shown = _is_place_shown(self._kind, place, scope, trials, was_shown)
+        else:
+            are_all_senders_tested = self._senders <= {trial.route.sender for trial in trials}
+            is_shown = are_all_senders_tested and _is_everywhere(self._kind, trials)
+        if is_shown:
+            self.shown.add(place)
+        else:
+            self.shown.discard(place)
+        return is_shown
+
+
+def _is_place_shown(
     kind: Kind, place: Conjunction, scope: Scope, trials: Sequence[TrialRecord], was_shown: bool
 ) -> bool:
     """Return True if each literal of `place` that needs controls is shown.
@@ -77,7 +153,7 @@ def is_place_shown(
     return all(_is_literal_shown(kind, literal, place, scope, trials, was_shown) for literal in to_show)
 
 
-def is_everywhere(kind: Kind, trials: Sequence[TrialRecord]) -> bool:
+def _is_everywhere(kind: Kind, trials: Sequence[TrialRecord]) -> bool:
     """Return True if the trials show that the failure is not limited to some nodes.
 
     Each tested node must have failed as sender and as receiver, and no node may be in all failures unless it
@@ -90,7 +166,7 @@ def is_everywhere(kind: Kind, trials: Sequence[TrialRecord]) -> bool:
     return _named_ends(failed) == tested_ends and _nodes_in_all(failed) == _nodes_in_all(trials)
 
 
-def properties_in(place: Conjunction) -> set[str]:
+def _properties_in(place: Conjunction) -> set[str]:
     return {name for name, _ in place if name in PROPERTIES}
 
 
@@ -166,7 +242,7 @@ def _may_be_node_of_session(place: Conjunction, in_place: Set[Labels]) -> bool:
     if len(receivers) != 1:
         return False
     (receiver,) = receivers
-    return receiver.node == UNKNOWN or len(properties_in(place)) > 1
+    return receiver.node == UNKNOWN or len(_properties_in(place)) > 1
 
 
 def _controls(inside: _Results, rest: _Results) -> list[_HeartbeatResult]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     Activity,
+    Doubt,
     ErrorClass,
     FailingDelivery,
     FailingFunction,
@@ -24,6 +25,7 @@ from canary.events import (
     LostNode,
     ResultRow,
 )
+from canary.judge.place.certainty import is_refusal
 from canary.judge.place.failing_paths import FailingPaths, joined_paths
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
@@ -49,12 +51,14 @@ def incident_place(incident: Incident) -> Place:
 def _functions_place(incident: Incident) -> Place:
     all_paths: list[FailingPaths] = []
     has_rivals = False
+    doubt = None
     for part in described_parts(incident):
         if part.kind is not Kind.UNMEASURED:
             place = scope_place(part.scope, part.kind, part.topology, function=part.function)
             all_paths += place.paths
             has_rivals = has_rivals or place.has_rivals
-    return Place(joined_paths(all_paths), has_rivals)
+            doubt = doubt or place.doubt
+    return Place(joined_paths(all_paths), has_rivals, doubt=doubt)
 
 
 def _delivery_place(incident: Incident) -> Place:
@@ -78,7 +82,16 @@ def _delivery_place(incident: Incident) -> Place:
         is_way_in=False,
         refuses_logins=any(_is_refused_login(row) for row in rows),
     )
+    place = replace(place, doubt=_doubt_beside_outage(place, rows))
     return replace(place, working=_working_nodes(incident, rows, place))
+
+
+def _doubt_beside_outage(place: Place, rows: Sequence[ResultRow]) -> Doubt | None:
+    """Return the doubt about a place with an outage. A node only seems down if it refuses one account."""
+    for row in rows:
+        if place.down and row.kind is Kind.DETACHED and row.failed == 1 and is_refusal(row.code):
+            return Doubt.ONE_ACCOUNT
+    return place.doubt if place.paths else None
 
 
 def _unexplained_paths(

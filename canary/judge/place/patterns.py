@@ -10,16 +10,20 @@ describes connections, which no label does:
     new refused   new connections are refused, while the open ones work
 
 A pattern must fit the latest results without exception. Otherwise the scope alone describes the failure.
-A *symptom* is one kind of failure of an incident (`incident/diagnosis.py`). Begin with `Patterns.follow`.
+Begin with `find_pattern`.
+
+Behind a load balancer, a canary may *move* to another node with each new session. A delivery from before or
+around a move may have used another node, and is not compared.
 """
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from itertools import chain
+from math import inf
 from operator import attrgetter
-from typing import Protocol
+from typing import NamedTuple
 
-from canary.events import UNKNOWN, Aspect, Form, HeartbeatId, Kind, Labels, Pattern, Rate, Route, Scope
+from canary.events import UNKNOWN, Aspect, Form, HeartbeatId, Kind, Labels, Pattern, Route, Scope
 from canary.judge.ledger.calls import GAP_MAX_S
 from canary.judge.place.groups import (
     HeartbeatDeliveries,
@@ -28,6 +32,7 @@ from canary.judge.place.groups import (
     find_split,
     still_fits,
 )
+from canary.judge.place.present import CountedSymptom
 from canary.judge.place.scope import fit
 from canary.judge.place.session_ages import SETTLING_S, deaf_sessions, find_age_pattern, is_settled
 from canary.judge.record.history import TrialHistory
@@ -50,133 +55,108 @@ RENEWALS_MIN, RENEWALS = 2, 4
 there must be at least `RENEWALS_MIN`."""
 
 
-class _Summary(Protocol):
-    @property
-    def kind(self) -> Kind: ...
-
-    @property
-    def scope(self) -> Scope: ...
+RESULTS = 5
+"""So many of the latest results of each route are compared."""
 
 
-class _Counts(Protocol):
-    def rates_by_labels(self) -> dict[Labels, Rate]: ...
+class FittedPattern(NamedTuple):
+    pattern: Pattern | None = None
+    fitted_at: float = -inf
+    """When the last failure was due that fitted it."""
 
 
-class PatternedSymptom(Protocol):
-    """What `Patterns` needs of a `DiagnosedSymptom`. It writes `pattern` and `pattern_at`."""
+class PresentTrials(NamedTuple):
+    """What fails now."""
 
-    pattern: Pattern | None
-    pattern_at: float
-    """When the last failure was due that fitted the pattern."""
-    alarm: Kind
-    """The kind that has raised the alarm. `present.kind` is `LATE` if missed heartbeats do arrive later."""
-    onset_at: float
+    scope: Scope
     latest: Sequence[TrialRecord]
-    """The trials of each route since its failure rate last changed, oldest first."""
+    """The trials of each route since its failure rate last changed."""
     preceding: Sequence[TrialRecord]
     """The trials of the heartbeats that failed just before the onset."""
 
-    @property
-    def present(self) -> _Summary:
-        """The kind and the scope of what fails now."""
 
-    @property
-    def shards(self) -> set[str]: ...
+def find_pattern(
+    symptom: CountedSymptom,
+    present: PresentTrials,
+    history: TrialHistory,
+    timeline: Timeline,
+    period_s: float,
+    before: FittedPattern,
+) -> FittedPattern:
+    """Return the pattern of a symptom.
 
-    @property
-    def counts(self) -> _Counts:
-        """The failure rates since the onset."""
+    The one from `before` stays for a few rounds that show less of it, as while a canary moves or during the
+    repair. It is replaced by one that covers at least as many nodes.
+    """
+    if len(symptom.shards) != 1 or not timeline.balanced.issuperset(symptom.shards):
+        return FittedPattern()
+    if not present.latest:
+        return before
+    (shard,) = symptom.shards
+    last_at = max(trial.due_at for trial in present.latest)
+    if symptom.alarm in FULL_PROXY_KINDS:
+        related_from_at = max(symptom.onset_at, last_at - GAP_MAX_S)  # older failed calls are unrelated
+        return FittedPattern(_pattern_of_renewals(history, timeline, shard, related_from_at), last_at)
+    if symptom.alarm is not Kind.UNDELIVERED:
+        return FittedPattern()
+
+    latest = [trial for trial in present.latest if trial.labels.shard == shard]
+    found = _pattern_of_deliveries(symptom, present._replace(latest=latest), timeline, period_s)
+    recent = (trial for trial in latest if trial.due_at > last_at - FITTING_ROUNDS * period_s)
+    if before.pattern and still_fits(before.pattern, _by_heartbeat(timeline, recent)):
+        before = FittedPattern(before.pattern, last_at)
+    # A pattern that no longer fits is kept for long enough that each route has `RESULTS` new results after a
+    # move: for 8 s with a period of 1 s.
+    is_outdated = last_at > before.fitted_at + SETTLING_S + (RESULTS + 1) * period_s
+    if is_outdated or _node_count(found) >= _node_count(before.pattern):
+        return FittedPattern(found, last_at)
+    return before
 
 
-class Patterns:
-    """Pass each diagnosed symptom to `follow`."""
+def _pattern_of_renewals(
+    history: TrialHistory, timeline: Timeline, shard: str, from_at: float
+) -> Pattern | None:
+    """Return `NEW_REFUSED` if the canaries that have a session have lately failed to open a new one."""
+    opened_at = {session.canary: session.at for session in timeline.open_sessions(shard)}
+    last_attempts = {call.canary: call for call in history.calls[shard, Aspect.CONNECT] if not call.excused}
+    renewals = []
+    for canary, call in last_attempts.items():
+        if canary in opened_at and opened_at[canary] <= call.at:  # its session was open at the attempt
+            renewals.append(call)
+    recent = [call for call in renewals if call.at >= from_at]
+    latest = sorted(recent, key=attrgetter("began_at"))[-RENEWALS:]
+    if len(latest) >= RENEWALS_MIN and all(call.error for call in latest):
+        return Pattern(Form.NEW_REFUSED)
+    return None
 
-    def __init__(self, timeline: Timeline, history: TrialHistory) -> None:
-        self._timeline, self._history = timeline, history
 
-    def are_balanced(self, shards: Iterable[str]) -> bool:
-        return self._timeline.balanced.issuperset(shards)
+def _pattern_of_deliveries(
+    symptom: CountedSymptom, present: PresentTrials, timeline: Timeline, period_s: float
+) -> Pattern | None:
+    """Return the first pattern that fits the missing heartbeats.
 
-    def follow(self, symptom: PatternedSymptom, period_s: float) -> None:
-        """Update the pattern of a symptom.
-
-        A pattern stays for a few rounds that show less of it, as while a canary moves or during the repair.
-        """
-        if len(symptom.shards) != 1 or not self.are_balanced(symptom.shards):
-            symptom.pattern = None
-            return
-        if not symptom.latest:
-            return
-        (shard,) = symptom.shards
-        last_at = max(trial.due_at for trial in symptom.latest)
-        if symptom.alarm in FULL_PROXY_KINDS:
-            related_from_at = max(symptom.onset_at, last_at - GAP_MAX_S)  # older failed calls are unrelated
-            symptom.pattern = self._pattern_of_renewals(shard, related_from_at)
-        elif symptom.alarm is Kind.UNDELIVERED and symptom.present.kind is not Kind.LATE:
-            self._follow_deliveries(symptom, shard, last_at, period_s)
-        else:
-            symptom.pattern = None
-
-    def _follow_deliveries(
-        self, symptom: PatternedSymptom, shard: str, last_at: float, period_s: float
-    ) -> None:
-        """Replace the pattern if the new one covers at least as many nodes, or the old one fits no more."""
-        latest = [trial for trial in symptom.latest if trial.labels.shard == shard]
-        found = self._pattern_of_deliveries(symptom, latest, period_s)
-        recent = (trial for trial in latest if trial.due_at > last_at - FITTING_ROUNDS * period_s)
-        if symptom.pattern and still_fits(symptom.pattern, by_heartbeat(self._timeline, recent)):
-            symptom.pattern_at = last_at
-        # A pattern that no longer fits is kept for long enough that each route has `RESULTS` new results
-        # after a move: for 8 s with a period of 1 s.
-        is_outdated = last_at > symptom.pattern_at + SETTLING_S + (RESULTS + 1) * period_s
-        if is_outdated or _node_count(found) >= _node_count(symptom.pattern):
-            symptom.pattern, symptom.pattern_at = found, last_at
-
-    def _pattern_of_renewals(self, shard: str, from_at: float) -> Pattern | None:
-        """Return `NEW_REFUSED` if the canaries that have a session have lately failed to open a new one."""
-        opened_at = {session.canary: session.at for session in self._timeline.open_sessions(shard)}
-        last_attempts = {
-            call.canary: call for call in self._history.calls[shard, Aspect.CONNECT] if not call.excused
-        }
-        renewals = []
-        for canary, call in last_attempts.items():
-            if canary in opened_at and opened_at[canary] <= call.at:  # its session was open at the attempt
-                renewals.append(call)
-        recent = [call for call in renewals if call.at >= from_at]
-        latest = sorted(recent, key=attrgetter("began_at"))[-RENEWALS:]
-        if len(latest) >= RENEWALS_MIN and all(call.error for call in latest):
-            return Pattern(Form.NEW_REFUSED)
+    A split is sought in the last `RESULTS` results of each route. These may have too few misses, so it is
+    then sought together with the heartbeats that failed just before the onset.
+    """
+    trials = _last_of_each_route(_since_last_moves(timeline, present.latest))
+    before_onset = [trial for trial in present.preceding if trial.labels.shard in symptom.shards]
+    with_earlier = [*_since_last_moves(timeline, before_onset), *trials]
+    heartbeats = _by_heartbeat(timeline, present.latest)
+    if split := find_split(map(_as_delivery, trials)):
+        return split
+    if split := find_split(map(_as_delivery, with_earlier)):
+        return split
+    if scattering := find_scattering(heartbeats):
+        return scattering
+    # An exact scope is preferred to a confinement. If all nodes but one drop large messages, for example,
+    # these reach only the clients of the healthy node, which looks as if that node confined them.
+    is_scope_exact = bool(present.scope.rules) and fit(present.scope) == 0
+    if not is_scope_exact and (confinement := find_confinement(heartbeats)):
+        return confinement
+    sessions = deaf_sessions(timeline, trials)
+    if sessions is None:
         return None
-
-    def _pattern_of_deliveries(
-        self, symptom: PatternedSymptom, latest: list[TrialRecord], period_s: float
-    ) -> Pattern | None:
-        """Return the first pattern that fits the missing heartbeats.
-
-        A split is sought in the last `RESULTS` results of each route. These may have too few misses, so it is
-        then sought together with the heartbeats that failed just before the onset.
-        """
-        trials = last_of_each_route(since_last_moves(self._timeline, latest))
-        before_onset = [trial for trial in symptom.preceding if trial.labels.shard in symptom.shards]
-        with_earlier = [*since_last_moves(self._timeline, before_onset), *trials]
-        heartbeats = by_heartbeat(self._timeline, latest)
-        if split := find_split(map(as_delivery, trials)):
-            return split
-        if split := find_split(map(as_delivery, with_earlier)):
-            return split
-        if scattering := find_scattering(heartbeats):
-            return scattering
-        # An exact scope is preferred to a confinement. If all nodes but one drop large messages, for example,
-        # these reach only the clients of the healthy node, which looks as if that node confined them.
-        scope = symptom.present.scope
-        is_scope_exact = bool(scope.rules) and fit(scope) == 0  # it separates all failures from all successes
-        if not is_scope_exact and (confinement := find_confinement(heartbeats)):
-            return confinement
-        sessions = deaf_sessions(self._timeline, trials)
-        if sessions is None:
-            return None
-        rates = symptom.counts.rates_by_labels()
-        return find_age_pattern(self._timeline, sessions, rates, symptom.onset_at, period_s)
+    return find_age_pattern(timeline, sessions, symptom.counts.rates_by_labels(), symptom.onset_at, period_s)
 
 
 def _node_count(pattern: Pattern | None) -> int:
@@ -186,11 +166,7 @@ def _node_count(pattern: Pattern | None) -> int:
     return sum(max(len(nodes), 1) for nodes in pattern.groups)  # a group without names has a node too
 
 
-RESULTS = 5
-"""So many of the latest results of each route are compared."""
-
-
-def since_last_moves(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[TrialRecord]:
+def _since_last_moves(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[TrialRecord]:
     """Return the trials since which neither of their canaries may have moved."""
     kept = []
     for trial in trials:
@@ -204,7 +180,7 @@ def since_last_moves(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[
     return kept
 
 
-def last_of_each_route(trials: Iterable[TrialRecord]) -> list[TrialRecord]:
+def _last_of_each_route(trials: Iterable[TrialRecord]) -> list[TrialRecord]:
     """Return the last `RESULTS` trials of each route."""
     by_route = defaultdict[Route, deque[TrialRecord]](lambda: deque(maxlen=RESULTS))
     for trial in trials:
@@ -212,7 +188,7 @@ def last_of_each_route(trials: Iterable[TrialRecord]) -> list[TrialRecord]:
     return list(chain.from_iterable(by_route.values()))
 
 
-def by_heartbeat(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
+def _by_heartbeat(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
     """Return the deliveries whose receivers can be compared, for each heartbeat in the order of time."""
     deliveries = defaultdict[HeartbeatId | None, list[tuple[Labels, bool]]](list)
     for trial in sorted(trials, key=attrgetter("due_at")):
@@ -222,10 +198,10 @@ def by_heartbeat(timeline: Timeline, trials: Iterable[TrialRecord]) -> list[Hear
             moves = timeline.moves[trial.route.receiver]
             is_comparable = all(abs(trial.due_at - at) > SETTLING_S for at in moves)
         if is_comparable:
-            deliveries[trial.heartbeat].append(as_delivery(trial))
+            deliveries[trial.heartbeat].append(_as_delivery(trial))
     return list(deliveries.values())
 
 
-def as_delivery(trial: TrialRecord) -> tuple[Labels, bool]:
+def _as_delivery(trial: TrialRecord) -> tuple[Labels, bool]:
     """Return the labels of a delivery, and True if it is missing."""
     return trial.labels, bool(trial.shows(Kind.UNDELIVERED))

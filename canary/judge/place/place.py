@@ -34,11 +34,9 @@ from canary.events import (
 from canary.functions import TEXT
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.failing_paths import FailingPaths, is_between_nodes, joined_paths, rule_paths
+from canary.judge.place.scope import WORKING_SHARE
 from canary.judge.place.suspects import explanations, is_whole_shard
 from canary.judge.share.rows import ACTIVITIES
-
-WORKING_SHARE = 0.02
-"""The tests outside a place work if at most this share of them has failed."""
 
 
 class Place(Struct, frozen=True):

@@ -73,6 +73,9 @@ ATTRIBUTES_OF: Mapping[Aspect, tuple[str, ...]] = {
 """Attributes that can explain a failed trial: a send has no receiver, a session no message, a lookup no
 websocket."""
 
+WORKING_SHARE = 0.02
+"""The tests outside a place work if at most this share of them has failed."""
+
 RULES_MAX = 3
 """Most rules in a scope."""
 NODES_MAX = 200
@@ -104,7 +107,7 @@ def rated(scope: Scope, cells: Cells) -> Scope:
         locating = _locating_failures(rule, inside)
         senders = node_names(labels.sender.node for labels in locating)
         receivers = node_names(labels.receiver.node for labels in locating)
-        rules.append(Rule(rule.conjunctions, Rate.sum_of(inside.values()), senders, receivers))
+        rules.append(Rule(rule.conjunctions, Rate.sum_of(inside.values()), senders, receivers, rule.basis))
     return Scope(tuple(rules), Rate.sum_of(left.values()))
 
 

@@ -12,7 +12,7 @@ import trio
 
 from canary.events import UNKNOWN, Aspect, Canary, Incident, Kind, Tried
 from canary.functions import TEXT
-from canary.judge.incident.present_trials import resumed_at
+from canary.judge.place.present import resumed_at
 from canary.judge.place.suspects import is_down, scope_nodes
 from canary.judge.record.rates import last_change
 from canary.outputs.briefing.headline import failure_clause

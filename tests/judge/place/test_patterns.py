@@ -6,14 +6,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from canary.events import UNKNOWN, Attached, End, Form, Kind, Labels, Live, Pattern, Rate, Route
-from canary.judge.incident.symptom_summary import SymptomSummary
-from canary.judge.place.patterns import Patterns
+from canary.events import UNKNOWN, Attached, End, Form, Kind, Labels, Live, Pattern, Rate, Route, Scope
+from canary.judge.place.patterns import FittedPattern, PresentTrials, find_pattern
 from canary.judge.record.history import TrialHistory
 from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
 from canary.plan import make_plan
 from tests.support.one_address import one_address
+
+
+def pattern_of(symptom, timeline, latest, preceding=()):
+    present = PresentTrials(Scope((), Rate(0, 0)), latest, preceding)
+    return find_pattern(symptom, present, TrialHistory(), timeline, 1.0, FittedPattern()).pattern
 
 
 @pytest.mark.parametrize("renews", [False, True], ids=["the others stay", "another renews on its node"])
@@ -31,13 +35,11 @@ def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews, 
         route, labels = Route(sender.canary, receiver.canary), Labels("chat", sender, receiver)
         return TrialRecord(f"{sender.canary}.{at}", route, at, labels, live)
 
-    symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, pattern=None, pattern_at=0.0)
-    symptom.present = SymptomSummary(Kind.UNDELIVERED)
+    symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED)
     trials = [trial(*each) for each in product((10.5, 11.5), ends, ends)]
-    symptom.preceding = [one for one in trials if is_early and one.labels.sender == c]
-    symptom.latest = [one for one in trials if one not in symptom.preceding]
-    Patterns(timeline, TrialHistory()).follow(symptom, 1.0)
-    assert symptom.pattern.groups == (("c",), ("a", "b"))
+    preceding = [one for one in trials if is_early and one.labels.sender == c]
+    latest = [one for one in trials if one not in preceding]
+    assert pattern_of(symptom, timeline, latest, preceding).groups == (("c",), ("a", "b"))
 
 
 @pytest.mark.parametrize(("opened_at", "pattern"), [(0.0, Pattern(Form.NEW_DEAF)), (40.0, None)])
@@ -53,10 +55,8 @@ def test_new_sessions_are_deaf_only_if_none_since_the_onset_works(opened_at, pat
         live = Live.MISSED if receiver == deaf else Live.ARRIVED
         return TrialRecord(f"{sender.canary}.{at}", route, at, labels, live)
 
-    symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, pattern=None, pattern_at=0.0)
-    symptom.present, symptom.onset_at, symptom.preceding = SymptomSummary(Kind.UNDELIVERED), 30.0, []
-    symptom.latest = [trial(*each) for each in product(range(55, 60), ends, ends)]
-    rates = {one.labels: Rate(one.live is Live.MISSED, 1) for one in symptom.latest}
+    symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, onset_at=30.0)
+    latest = [trial(*each) for each in product(range(55, 60), ends, ends)]
+    rates = {one.labels: Rate(one.live is Live.MISSED, 1) for one in latest}
     symptom.counts = SimpleNamespace(rates_by_labels=lambda: rates)
-    Patterns(timeline, TrialHistory()).follow(symptom, 1.0)
-    assert symptom.pattern == pattern
+    assert pattern_of(symptom, timeline, latest) == pattern

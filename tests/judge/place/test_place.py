@@ -6,10 +6,10 @@ from itertools import product
 import pytest
 
 from canary.events import UNKNOWN, Aspect, End, Kind, Labels, Live, Rate, Route, Rule, Scope, Shape, Topology
+from canary.judge.place.controls import ShownPlaces
 from canary.judge.place.evident import common_node, nodes_in, refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.place import scope_place
-from canary.judge.place.shown import ShownPlaces
 from canary.judge.record.trial_record import TrialRecord, cells_of
 
 
@@ -95,7 +95,7 @@ def test_a_slowdown_is_limited_to_a_kind_of_message_only_if_the_others_are_fast(
         return TrialRecord(None, Route(size, "b"), second, labels, Live.ARRIVED, failed)
 
     trials = [trial(*each) for each in product(range(40), ("small", "large"))]
-    small, shown = scope_of(("size", "small")), ShownPlaces(Kind.LATE, 0.01, scope_of())
+    small, shown = scope_of(("size", "small")), ShownPlaces(Kind.LATE, 0.01)
     assert (shown.with_shown_properties(small, cells_of(Kind.LATE, trials), trials) is small) is is_named
 
 

@@ -3,6 +3,7 @@
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from canary.events import Attached, End, Kind, Labels, Live, Rate, Route, Rule, Scope
 from canary.events.fleet_memory import Trail
@@ -55,7 +56,7 @@ def test_a_delivery_within_a_node_is_no_test_of_it(receiver, missed):
 def test_a_node_with_a_session_needs_the_test_that_its_build_has_failed(sender, receiver, is_searching):
     proof = proof_of(Kind.UNDELIVERED)
     rule = Rule(((("receiver.build", "v1"),),), Rate(9, 9), receiver_nodes=("a",))
-    proof.symptom.scope = Scope((rule,), Rate(0, 9))
+    proof.symptom.location = replace(proof.symptom.location, scope=Scope((rule,), Rate(0, 9)))
     proof.trail.lost, proof.trail.has_moved = {("b", "a"), ("c", "a")}, True
     proof.trail.sessions = {"sender": 100, "receiver": 100}
     proof.note(trial(sender, receiver, 20.0, Live.ARRIVED), has_failed=False)

@@ -1,10 +1,8 @@
-"""Selects the trials from which `diagnosis.py` finds the *present* of a symptom: where and how it fails now.
-
-A *symptom* is one kind of failure within an incident, and `symptom.alarm` is that kind. A *trial* is one
-test, such as a delivery or a send. `symptom.source` is the type of trial that shows the symptom.
+"""Selects the trials that show the *present* of a symptom: where it fails now.
 
 The *window* has the trials of the last half minute or so, up to the last failure. Of these, only each route's
-trials since its failure rate last changed show the present.
+trials since its failure rate last changed are *steady*, and show the present. A failure at a node that has
+worked since is *healed*, and is left out too.
 
 `trial.shows(alarm)` is True for a failure, False for a success, and None while the result is unknown. A time
 of -inf means "never".
@@ -12,17 +10,17 @@ of -inf means "never".
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
-from math import inf
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from math import inf, log
+from operator import attrgetter
+from typing import NamedTuple, Protocol
 
-from canary.events import UNKNOWN, Rate, Route
-from canary.judge.incident.symptom import Symptom
+from canary.events import UNKNOWN, Aspect, IncidentId, Kind, Labels, Rate, Route, Rule
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.controls import SAME_TIME_S
-from canary.judge.place.scope import Cells
+from canary.judge.place.scope import Cells, covers, matches
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.rates import last_change, last_stretch
+from canary.judge.record.rates import DIFFERENT, last_change, last_stretch
 from canary.judge.record.trial_record import TrialRecord
 
 WINDOW_S, WINDOW_FAILURES = 30.0, 12
@@ -43,6 +41,57 @@ PRECEDING_S = 5.0
 """The onset is estimated from the routes that raised the alarm. Others may have failed this much earlier."""
 
 
+HEALED_RATE_MAX = 0.75
+"""The highest failure rate that `_healed_nodes` assumes. So even after a total failure, a node needs four
+successes in a row to count as healed."""
+
+
+class SymptomCounts(Protocol):
+    """The trials of a symptom since its onset, without those that other incidents count."""
+
+    @property
+    def exclusions(self) -> Mapping[IncidentId, object]:
+        """What each other incident has taken."""
+
+    @property
+    def newest_at(self) -> float: ...
+
+    def is_counted(self, trial: TrialRecord) -> bool: ...
+
+    def rates_by_labels(self) -> dict[Labels, Rate]: ...
+
+    def failure_times(self) -> list[float]:
+        """Return the different due times of the latest failed trials, oldest first."""
+
+
+class CountedSymptom(Protocol):
+    """One kind of failure within an incident, as `locate` reads it."""
+
+    @property
+    def alarm(self) -> Kind: ...
+
+    @property
+    def source(self) -> Aspect:
+        """Which trials test it, such as the deliveries or the sends."""
+
+    @property
+    def tolerated(self) -> float:
+        """The share of trials that fail on a healthy shard."""
+
+    @property
+    def shards(self) -> Collection[str]: ...
+
+    @property
+    def onset_at(self) -> float: ...
+
+    @property
+    def counts(self) -> SymptomCounts: ...
+
+    @property
+    def has_news(self) -> bool:
+        """True if the count of failed trials has changed since the last evaluation."""
+
+
 class SteadyTrials(NamedTuple):
     trials: list[TrialRecord]
     """The trials of each route since its failure rate last changed."""
@@ -52,7 +101,7 @@ class SteadyTrials(NamedTuple):
     """When a route last began or stopped to fail."""
 
 
-def present_window(symptom: Symptom, history: TrialHistory, begin_at: float) -> list[TrialRecord]:
+def present_window(symptom: CountedSymptom, history: TrialHistory, begin_at: float) -> list[TrialRecord]:
     """Return the trials in which the present is searched, oldest first.
 
     They end with the last failure, because successes are known earlier than failures. `begin_at` is when the
@@ -93,7 +142,7 @@ def resumed_at(times: Sequence[float]) -> float:
     return -inf
 
 
-def _calls_steady_since(symptom: Symptom, history: TrialHistory) -> float:
+def _calls_steady_since(symptom: CountedSymptom, history: TrialHistory) -> float:
     """Return since when the failure rate of the calls has been steady on some shard.
 
     Calls are reads and attempts to connect. For a symptom of other trials the result is -inf.
@@ -105,7 +154,7 @@ def _calls_steady_since(symptom: Symptom, history: TrialHistory) -> float:
     return min(begins_at, default=-inf)
 
 
-def since_last_changes(symptom: Symptom, trials: Iterable[TrialRecord]) -> SteadyTrials:
+def since_last_changes(symptom: CountedSymptom, trials: Iterable[TrialRecord]) -> SteadyTrials:
     """Return the trials of each route since its failure rate last changed.
 
     Each call of a canary may reach another node, so calls form a series for each node instead.
@@ -129,7 +178,7 @@ def since_last_changes(symptom: Symptom, trials: Iterable[TrialRecord]) -> Stead
     return SteadyTrials(latest, changed_at, switched_at)
 
 
-def preceding_trials(symptom: Symptom, history: TrialHistory, first_at: float) -> list[TrialRecord]:
+def preceding_trials(symptom: CountedSymptom, history: TrialHistory, first_at: float) -> list[TrialRecord]:
     """Return all trials of the heartbeats that failed just before the window, and before the onset.
 
     `first_at` is when the first trial of the window was due.
@@ -143,7 +192,7 @@ def preceding_trials(symptom: Symptom, history: TrialHistory, first_at: float) -
     return [trial for trial in judged if trial.heartbeat in failed_heartbeats]
 
 
-def cells_until_last_failure(symptom: Symptom, history: TrialHistory) -> Cells:
+def cells_until_last_failure(symptom: CountedSymptom, history: TrialHistory) -> Cells:
     """Return the failure rates by labels over the whole time, without the successes after the last failure.
 
     Those show that the failure is over, not where it was.
@@ -155,3 +204,57 @@ def cells_until_last_failure(symptom: Symptom, history: TrialHistory) -> Cells:
         labels: Rate(rate.missed, max(rate.total - successes[labels], rate.missed))
         for labels, rate in symptom.counts.rates_by_labels().items()
     }
+
+
+def healed_failures(alarm: Kind, rule: Rule, trials: Sequence[TrialRecord]) -> Iterator[tuple[Route, float]]:
+    """Yield route and due time of each failure in `rule` at a node that has worked since.
+
+    Successes count with any build, so that a rollback heals a node. Whole nodes are judged, because a
+    single route has too few trials to show the end of a partial loss.
+    """
+    place = rule.conjunctions[0]
+    place_without_build = tuple((name, value) for name, value in place if not name.endswith(".build"))
+    all_labels = {trial.labels for trial in trials}
+    tested_labels = {labels for labels in all_labels if matches(place_without_build, labels)}
+    covered_labels = {labels for labels in tested_labels if covers(rule, labels)}
+    tested = [trial for trial in trials if trial.labels in tested_labels]
+    inside = [trial for trial in tested if trial.labels in covered_labels]
+    failed = [trial for trial in inside if trial.shows(alarm)]
+    if not failed:
+        return
+    for node_of in (attrgetter("labels.sender.node"), attrgetter("labels.receiver.node")):
+        healed_nodes = _healed_nodes(node_of, tested, inside, failed)
+        yield from ((trial.route, trial.due_at) for trial in failed if node_of(trial) in healed_nodes)
+
+
+def _healed_nodes(
+    node_of: Callable[[TrialRecord], str],
+    tested: Sequence[TrialRecord],
+    inside: Sequence[TrialRecord],
+    failed: Sequence[TrialRecord],
+) -> set[str]:
+    """Return the nodes with so many successes since their last failure that the fault there has ended.
+
+    At the failure rate of the rule, chance would not explain these successes. If 75 % failed, that takes 4
+    successes. If 20 % failed, it takes 25.
+
+    Args:
+        node_of: returns the node at one end of a trial.
+        tested: the trials at the place of the rule, with any build.
+        inside: those of them that the rule covers.
+        failed: those of `inside` that have failed, oldest first. There is at least one.
+    """
+    # A test is a pair of node and due time, so that a heartbeat counts once at each node.
+    failures = {(node_of(trial), trial.due_at) for trial in failed}
+    last_failure_at = dict(sorted(failures))  # by node; of its times, the latest one stays
+    earliest_at = min(last_failure_at.values())
+    later_tests = {(node_of(trial), trial.due_at) for trial in tested if trial.due_at > earliest_at}
+    successes = Counter(node for node, due_at in later_tests if due_at > last_failure_at.get(node, inf))
+    if not successes:
+        return set()
+    # The failure rate counts the tests up to the last failure, and one success after it. If all later
+    # successes counted, the rate would keep falling while the node works, and so would their evidence.
+    tests = {(node_of(trial), trial.due_at) for trial in inside if trial.due_at <= failed[-1].due_at}
+    rate = min(len(failures) / (len(tests) + 1), HEALED_RATE_MAX)
+    evidence_of_a_success = -log(1 - rate)
+    return {node for node, count in successes.items() if count * evidence_of_a_success >= DIFFERENT}
