@@ -3,10 +3,10 @@
 import atexit
 import ctypes
 import gc
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
-from itertools import count
 
 YOUNG_MAX = 20_000
 """Python searches for garbage each time this many objects were created and not deleted, 700 by default. One
@@ -14,12 +14,15 @@ search takes up to a millisecond. Nearly all objects of an agent are deleted wit
 longer grows may not search for hours, so what is renewed, such as a session, must leave no reference cycle.
 """
 
-RELEASE_EVERY = 100
-"""After so many new websockets, free memory is returned to the kernel. Sessions are renewed all the time, and
-the gaps that they leave in the heap would grow to a third of it.
+RELEASE_EVERY = 30
+"""After at least so many closed connections, an agent collects garbage and returns free memory to the kernel.
+The libraries leave reference cycles, with about 50 kB for TLS and more for compression. And the gaps that
+renewed sessions leave in the heap would grow to a third of it.
 """
+RELEASE_COST_S = 0.0002
+"""The CPU time that this may take for each closed connection. So a large agent does it less often."""
 
-_websockets = count(1)
+_connections_until_release = RELEASE_EVERY
 
 
 def tune_for_command() -> None:
@@ -66,10 +69,16 @@ def frozen_heap() -> Iterator[None]:
         gc.unfreeze()
 
 
-def count_new_websocket() -> None:
-    """Call this before a websocket is opened. Every `RELEASE_EVERY` calls it releases free memory."""
-    if next(_websockets) % RELEASE_EVERY == 0:
-        release_free_memory()
+def count_closed_connection() -> None:
+    """Call this when a socket is closed. Within `frozen_heap`, it frees memory from time to time."""
+    global _connections_until_release
+    _connections_until_release -= 1
+    if _connections_until_release <= 0:
+        began_s = time.thread_time()
+        if gc.get_freeze_count():
+            gc.collect()
+            release_free_memory()
+        _connections_until_release = max(RELEASE_EVERY, int((time.thread_time() - began_s) / RELEASE_COST_S))
 
 
 def release_free_memory() -> None:

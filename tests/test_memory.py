@@ -1,7 +1,11 @@
 """The tuning of memory."""
 
+import gc
 import subprocess
 import sys
+import weakref
+
+from canary.memory import count_closed_connection, frozen_heap
 
 FRAGMENTS = """
 from pathlib import Path
@@ -21,3 +25,18 @@ print(before - resident())
 def test_gaps_between_used_memory_are_returned_to_the_kernel():
     pages = subprocess.run([sys.executable, "-c", FRAGMENTS], capture_output=True, check=True).stdout
     assert int(pages) > 4000  # of some 7000 that were freed
+
+
+def test_an_agent_collects_the_cycles_that_closed_connections_leave():
+    class Connection:
+        def __init__(self) -> None:
+            self.cycle = self
+
+    with frozen_heap():
+        connection = Connection()
+        gc.collect()  # it has become old, and Python would rarely look at it again
+        watched = weakref.ref(connection)
+        del connection
+        for _ in range(1000):
+            count_closed_connection()
+        assert watched() is None

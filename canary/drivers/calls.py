@@ -33,9 +33,10 @@ from canary.drivers import (
 from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.front_door import Challenged, challenge_in, reject_cached
 from canary.drivers.lenient_json import read_json
+from canary.drivers.net.http_connection import PORTS
 from canary.drivers.net.identity import IDENTITY
+from canary.drivers.net.reuse import FOREIGN, REPEATABLE, RESERVES, DialledTransport
 from canary.drivers.net.tracing import is_recording, record_answer, stage, trace_headers
-from canary.drivers.net.transport import FOREIGN, PORTS, REPEATABLE, RESERVES, DialledTransport
 from canary.drivers.network import AGENT, Network, no_answer, redirect_text
 from canary.drivers.node_names import observe_cookies
 from canary.drivers.own_fault import own_fault
@@ -51,6 +52,11 @@ real client.
 ANSWER_BYTES_MAX = 8 * 2**20
 """The maximum size of an answer, unpacked. The largest that a healthy chat gives is a page of 100 Matrix
 events of at most 64 KiB each. Without a limit one answer could use up this machine's memory.
+"""
+
+SKIPPED_BYTES_MAX = 100 * 2**20
+"""A reader that can skip a larger message does so up to this size, because the chat's own clients accept it.
+It is the default limit of `ws`, their websocket library in Node.js.
 """
 
 COOKIES_MAX = 50
@@ -255,7 +261,7 @@ class Calls:
         url, method = request.url, request.method
         with stage(method, url.host, url.port or PORTS.get(url.scheme, 0), method) as reached:
             response = await self._transfer(canary, request)
-            reached.status = response.status_code
+            reached.note(response)
             if not request.extensions.get(FOREIGN):
                 record_answer(response.status_code, response.headers, response.content)
             return response

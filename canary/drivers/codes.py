@@ -35,7 +35,7 @@ REFUSED_BY_CHAT = ErrorCode(ErrorClass.REFUSED_BY_CHAT)
 SCRIPT = ErrorCode(ErrorClass.SCRIPT)
 PAGE_CHANGED = ErrorCode(ErrorClass.PAGE_CHANGED)
 
-BROKEN_OFF = ("disconnected", "closed connection")
+BROKEN_OFF = ("disconnected", "closed connection", "reset the request")
 """What the transport of canary and that of httpx report if the connection ended before the answer did.
 
 It is the only RemoteProtocolError that the network can cause."""

@@ -1,4 +1,4 @@
-"""A session whose messages are handled at the moment they arrive, without a task that reads.
+"""A session whose messages are handled at the moment they arrive.
 
 The driver of a chat derives its session from `LiveSession`, which has the waiting, the checks for signs of
 life and the end of the connection.
@@ -7,17 +7,16 @@ life and the end of the connection.
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
-from math import inf
+from math import floor, inf
 from typing import Any, Protocol, TypeVar
 
 import trio
+from trio.lowlevel import ParkingLot, RunVar
 from websockets.exceptions import ConnectionClosed
 
 from canary import wire
 from canary.drivers import Receipt, SessionEnded
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.reactor import call_at
-from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.silence import PATIENCE_S, SessionSilent, report_silence
 from canary.drivers.websocket import CHECK_EVERY_S, Silence, session_ended
 
@@ -37,7 +36,24 @@ LIVELY_S = 0.5
 silence counts. A fleet of many canaries would otherwise spend a quarter of its CPU time on pings.
 """
 
+SHARING_MAX = 50
+"""So many sessions are checked at the same moments, because waking up costs more than a check.
+
+More of them would keep the agent busy for too long.
+"""
+
 T = TypeVar("T")
+
+_PHASE = RunVar[tuple[float, int]]("phase of checks", default=(0.0, SHARING_MAX))
+"""The latest phase, and the number of sessions that have taken it."""
+
+
+def _shared_phase() -> float:
+    phase, sessions = _PHASE.get()
+    if sessions == SHARING_MAX:
+        phase, sessions = trio.current_time(), 0
+    _PHASE.set((phase, sessions + 1))
+    return phase
 
 
 class RecentHeartbeats:
@@ -117,7 +133,7 @@ class LiveSession(ABC):
     A subclass defines `_handle`, which processes a received message, and `_check`, which tests whether the
     chat still answers. Its `__init__` sets `node`, `build` and `connection`, and then calls `_start`.
     `_handle` passes each heartbeat to `_add`. If it stores something for which a task waits in `_wait`, it
-    must call `_news.wake()`.
+    must call `_news.unpark_all()`.
 
     The chat is checked for signs of life only while receipts are read. `pass_receipts` reports a silence
     within seconds, and the session ends when that has lasted for `_patience_s`.
@@ -137,18 +153,18 @@ class LiveSession(ABC):
         """For `_handle`. All sessions of a shard should share one."""
         self._silence = Silence()
         self._check_at = trio.current_time() + self._check_every_s
-        self._is_checked = False
-        """Whether the reactor calls `_check_again`."""
+        self._phase: float | None = None
+        """While its receipts are passed on, it is checked at this time plus multiples of the interval."""
         self._receipts: list[Receipt] = []  # an empty deque takes 700 bytes
         self.keeps_receipts = True
         """False for a session whose receipts will never be read, such as one for lookups."""
         self._take: Callable[[Receipt], None] | None = None
         """Gets each receipt. None: they are kept in `_receipts`."""
         self._ending: Exception | None = None
-        self._news = WaitingTasks()
+        self._news = ParkingLot()
         """Wakes the tasks that wait for something to arrive, and at the end."""
-        self._end = WaitingTasks()
-        """Wakes the tasks that wait for the end or a silence, and not for data."""
+        self._end = ParkingLot()
+        """Wakes the task that waits for the end, and not for data."""
 
     def _start(self) -> None:
         """Process the messages that have arrived so far.
@@ -158,8 +174,8 @@ class LiveSession(ABC):
         self._websocket.listen(self._receive, self._wake_all)
 
     def _wake_all(self) -> None:
-        self._news.wake()
-        self._end.wake()
+        self._news.unpark_all()
+        self._end.unpark_all()
 
     @abstractmethod
     def _handle(self, message: Any, arrival: Arrival) -> None:
@@ -214,7 +230,7 @@ class LiveSession(ABC):
         elif self.keeps_receipts:
             self._receipts.append(receipt)
             del self._receipts[:-RECEIPTS_MAX]
-            self._news.wake()
+            self._news.unpark_all()
 
     async def _wait(self, find: Callable[[], T | None]) -> T:
         """Call `find` now and each time that data arrives, until its result is not None. Return this result.
@@ -222,18 +238,24 @@ class LiveSession(ABC):
         Raises SessionEnded if the session ends first.
         """
         while (found := find()) is None:
-            await self._raise_if_ended()
-            await self._news.wait()
+            if self._ending is None and not self._websocket.is_open:
+                await self._learn_ending()  # the last messages arrive meanwhile
+            else:
+                await self._raise_if_ended()
+                await self._news.park()
         return found
 
     async def _raise_if_ended(self) -> None:
+        await self._learn_ending()
+        if self._ending is not None:
+            raise self._ending
+
+    async def _learn_ending(self) -> None:
         if self._ending is None and not self._websocket.is_open:
             error = await self._websocket.ended()
             if self._ending is None:
                 self._ending = self._ended(error)
                 self._ending.__cause__ = error
-        if self._ending is not None:
-            raise self._ending
 
     def receipts(self) -> AsyncIterator[Receipt]:
         return self
@@ -256,24 +278,27 @@ class LiveSession(ABC):
             take(self._receipts.pop(0))
 
         self._take = take
-        if not self._is_checked:
-            self._is_checked = True
-            call_at(self._check_at, self._check_again, may_join=True)
+        if self._phase is None:
+            self._phase = _shared_phase()
+            self._check_at = self._in_phase_after(trio.current_time())
         is_reported = False
         try:
             while self._take is not None:
                 await self._raise_if_ended()
-                if is_reported == (self._silent is not None):
-                    await self._end.wait()
-                else:
+                if is_reported != (self._silent is not None):
                     is_reported = not is_reported
                     await report_silence(self._silent)
+                elif trio.current_time() >= self._check_at:
+                    self._check_connection()
+                else:
+                    with trio.move_on_at(self._check_at):
+                        await self._end.park()
         finally:
             self._take = None
 
     def stop_receipts(self) -> None:
         self._take = None
-        self._end.wake()
+        self._end.unpark_all()
 
     @property
     def _is_quiet(self) -> bool:
@@ -289,15 +314,14 @@ class LiveSession(ABC):
             self._quiet_from = trio.current_time()
             self._websocket.post_ping()
 
-    def _check_again(self) -> float | None:
-        self._is_checked = self.is_read
-        if not self._is_checked:
-            return None
-        self._check_connection()
-        return self._check_at
+    def _in_phase_after(self, at: float) -> float:
+        assert self._phase is not None
+        return self._phase + (floor((at - self._phase) / self._check_every_s) + 1) * self._check_every_s
 
     def _check_connection(self) -> None:
         self._check_at = trio.current_time() + self._check_every_s
+        if self._phase is not None:  # also after a stall, a ping gets most of the interval for its answer
+            self._check_at = self._in_phase_after(self._check_at - self._check_every_s / 4)
         silent = None
         for check in (self._ping_unless_lively, self._check):
             try:
@@ -311,9 +335,7 @@ class LiveSession(ABC):
             except Exception as error:  # noqa: BLE001 - also a bug: the tasks that wait raise it
                 self._end_with(error)
                 return
-        if silent is not self._silent:
-            self._silent = silent
-            self._end.wake()
+        self._silent = silent
 
     def _ping_unless_lively(self) -> None:
         alive_at = self.alive_at

@@ -30,11 +30,12 @@ from canary.drivers.codes import BROKEN_OFF, TIMEOUT
 from canary.drivers.net import resolver
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.identity import IDENTITY
+from canary.drivers.net.idle_timeouts import IdleTimeouts
 from canary.drivers.net.path import PathMeter
 from canary.drivers.net.pinning import pinned
+from canary.drivers.net.reuse import Dial, DialledTransport
 from canary.drivers.net.tls import SystemTls
 from canary.drivers.net.tracing import stage
-from canary.drivers.net.transport import Dial, DialledTransport, IdleTimeouts
 from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text, speaks_no_tls, tls_cause

@@ -1,21 +1,23 @@
 """Websockets whose messages have arrival times, and whose silent failure is detected.
 
-What the messages mean, and how a rejected handshake is reported, is left to the driver. A message of more
-than `ANSWER_BYTES_MAX` bytes is skipped. After the first compressed message, such a message ends the
-connection instead, and the limit applies to its inflated size.
+The library `websockets` speaks the protocol. What the messages mean, and how a rejected handshake is
+reported, is left to the driver. A message of more than `ANSWER_BYTES_MAX` bytes ends the connection.
 """
 
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from math import inf
-from typing import Protocol, TypeVar
+from typing import Protocol, TypeVar, cast
 
 import httpx
 import trio
-from websockets.client import ClientProtocol
+from trio.lowlevel import ParkingLot
 from websockets.exceptions import (
+    ConcurrencyError,
     ConnectionClosed,
+    ConnectionClosedError,
     InvalidHandshake,
     InvalidHeaderValue,
     InvalidMessage,
@@ -24,22 +26,24 @@ from websockets.exceptions import (
 )
 from websockets.extensions import Extension
 from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFactory, PerMessageDeflate
-from websockets.frames import CloseCode, Frame, Opcode
+from websockets.frames import CloseCode
 from websockets.http11 import Response
-from websockets.protocol import Event, State
+from websockets.protocol import State
+from websockets.trio.client import ClientConnection, connect
 from websockets.typing import ExtensionParameter, Subprotocol
-from websockets.uri import parse_uri
 
-from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
+from canary.drivers import AttachError, LoginExpired, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
-from canary.drivers.codes import TIMEOUT, is_closed_by_us
+from canary.drivers.codes import CLOSED, TIMEOUT, is_closed_by_us
 from canary.drivers.front_door import challenge_in
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.frames import Binary, FrameReader, SkippedFrame
+from canary.drivers.net.background import BackgroundTasks
 from canary.drivers.net.identity import IDENTITY
-from canary.drivers.net.reactor import BROKEN, Link, StreamLink, TlsLink, reactor_running
+from canary.drivers.net.outbox import Outbox
+from canary.drivers.net.stream import BROKEN, MeasuredStream
 from canary.drivers.net.tracing import record_answer, stage, trace_headers
-from canary.drivers.net.waiting import WaitingTasks
+from canary.drivers.net.turns import turn_to_connect
+from canary.drivers.net.websocket_stream import WebsocketStream
 from canary.drivers.network import (
     AGENT,
     Network,
@@ -50,11 +54,11 @@ from canary.drivers.network import (
     no_answer,
     redirect_text,
 )
+from canary.drivers.node_names import NO_HEADERS
 from canary.drivers.own_fault import own_fault
 from canary.drivers.silence import SessionSilent
 from canary.drivers.text import client_rejection, error_text
-from canary.events import Stamp
-from canary.memory import count_new_websocket
+from canary.errors import innermost_errors
 
 HELLO_S = 5.0
 """Timeout of the websocket handshake, counted from the TCP connection. The chat's first messages, up to a
@@ -92,6 +96,23 @@ UNREAD_MAX = 16
 
 While they are unread, nothing more is read from the socket.
 """
+
+PINGS_MAX = 256
+"""The most pings that wait for their pong. The library keeps each, and a server may answer none."""
+
+
+class Binary(bytes):
+    """A message that the server sent as binary data and not as text."""
+
+    __slots__ = ()
+
+
+class MessageTooLarge(LoginExpired):
+    """Raised when a message beyond canary's limit has ended a session.
+
+    The chat's own clients may accept it, and any user may have sent it. So the chat is excused, as at the end
+    of a login.
+    """
 
 
 class _Deflate(ClientPerMessageDeflateFactory):
@@ -148,62 +169,46 @@ async def open_websocket(
 
     Raises AttachError if there is no websocket, and OwnFault if this machine could not connect.
     """
-    count_new_websocket()
-    async with reactor_running() as reactor:
-        async with reactor.turn_to_connect():
-            stream = await dial(network, url)
-            link = None
-            try:
-                link = reactor.link(stream)
-                del stream  # a connection lasts long, and `link` has the socket
-                with trio.fail_after(HELLO_S):
-                    websocket = await _handshake(
-                        network, link, url, path, subprotocols, headers, text_only, compresses
-                    )
-            except BaseException as error:
-                if link is not None:
-                    link.close()
-                    if isinstance(error, Exception):
-                        raise_if_bug(link)
-                if not isinstance(error, Exception):
-                    raise
-                # The library documents only a part of what it raises for an odd answer.
-                raise own_fault(error) or _handshake_error(error, url, chat, refusal) from error
-        del refusal  # a connection lasts long
+    async with turn_to_connect():
+        measured = MeasuredStream(await dial(network, url))
+        websocket = DatedConnection(text_only)
         try:
-            yield websocket
-        except BaseException:
-            await websocket.aclose(CloseCode.GOING_AWAY)  # as a closed tab; chats count 1011 as an error
-            raise
-        await websocket.aclose()
+            with trio.fail_after(HELLO_S):
+                await _handshake(websocket, measured, network, url, path, subprotocols, headers, compresses)
+        except BaseException as error:
+            websocket.abort()
+            await trio.aclose_forcefully(measured)
+            if not isinstance(error, Exception):
+                raise
+            raise_if_bug(websocket.failure)
+            # The library documents only a part of what it raises for an odd answer.
+            raise own_fault(error) or _handshake_error(error, url, chat, refusal) from error
+    del refusal  # a connection lasts long
+    try:
+        yield websocket
+    except BaseException:
+        await websocket.aclose(CloseCode.GOING_AWAY)  # as a closed tab; chats count 1011 as an error
+        raise
+    await websocket.aclose()
 
 
 async def _handshake(
+    websocket: "DatedConnection",
+    measured: MeasuredStream,
     network: Network,
-    link: Link,
     url: str,
     path: str,
     subprotocols: Sequence[str],
     headers: Mapping[str, str] | None,
-    text_only: bool,
     compresses: bool,
-) -> "DatedConnection":
-    secure = None
+) -> None:
     host, port = address_of(url)
-    if url.startswith("https:"):
-        link = secure = TlsLink(link, network.tls(), host)
-    protocol = ClientProtocol(
-        parse_uri(f"{url.replace('http', 'ws', 1)}{path}"),
-        subprotocols=[Subprotocol(name) for name in subprotocols] or None,
-        extensions=[DEFLATE] if compresses else None,
-        max_size=ANSWER_BYTES_MAX,
-        logger=SILENT,
-    )
-    websocket = DatedConnection(None, link, protocol, text_only=text_only)
-    if secure is not None:
-        # After the line above, because the server may end the connection as soon as TLS is ready.
-        with stage("tls", host, port):
-            await secure.handshake()
+    scheme, _, address = url.partition("://")
+    stream: trio.abc.Stream = measured
+    if scheme == "https":
+        stream = await measured.start_tls(network.tls(), host, port, "http/1.1")
+        authority, slash, folder = address.partition("/")
+        address = authority.removesuffix(":443") + slash + folder
     asked_at = trio.current_time()
     given = {**headers_of(network), **(headers or {})}
     identity = IDENTITY.get()
@@ -213,26 +218,26 @@ async def _handshake(
             name: value for name, value in trace_headers().items() if name not in map(str.lower, given)
         }
         try:
-            await websocket.handshake(given | context, AGENT)
+            await websocket.open(
+                WebsocketStream(stream, measured),
+                f"ws://{address}{path}",  # with `wss`, the library would add TLS once more
+                given | context,
+                subprotocols,
+                compresses,
+            )
         finally:
-            if websocket.response:
-                reached.status = websocket.response.status_code
-                record_answer(reached.status, websocket.headers)
+            if websocket.status:
+                reached.status, reached.http_version = websocket.status, "1.1"
+                record_answer(websocket.status, websocket.headers)
     if identity.sticky_names:
         identity.keep_cookies(host, websocket.headers)
-    if isinstance(network, Sockets) and websocket.response is not None:
-        answered = {name.lower(): value for name, value in websocket.response.headers.raw_items()}
-        network.dates.note(host, answered, asked_at)
-    return websocket
+    if isinstance(network, Sockets):
+        network.dates.note(host, websocket.headers, asked_at)
 
 
-def raise_if_bug(link: Link) -> None:
-    """Raise the bug that has ended a link, if one has, so that the end does not count against the chat.
-
-    The websocket library's own errors are no bugs of canary: only data that breaks the protocol causes them.
-    """
-    failure = link.failure
-    if failure is not None and not isinstance(failure, (*BROKEN, WebSocketException, AssertionError)):
+def raise_if_bug(failure: Exception | None) -> None:
+    """Raise what has ended a stream if it is a bug, so that the end does not count against the chat."""
+    if failure is not None and not isinstance(failure, BROKEN):
         raise failure
 
 
@@ -245,176 +250,164 @@ def _discard(message: object, arrival: Arrival) -> None:
     """Ignore a message. This replaces the function given to `listen` after the connection was closed."""
 
 
+def _nothing() -> None:
+    """Do nothing."""
+
+
 class DatedConnection:
-    """A websocket connection that records when each message arrived.
+    """A websocket whose messages have arrival times. Call `open` first, and `aclose` or `abort` at the end.
 
-    Either call `receive` for each message, or call `listen` once. All frames of one read are processed at
-    once, and all but the last get an upper bound as their arrival time: `Stamp.COALESCED`. A text message
-    that is not UTF-8 ends the connection, as in browsers: RFC 6455, section 8.1.
-
-    `stream` is open, with TLS if the address demands it. A trio stream is read and written by tasks in
-    `nursery`. A `canary.drivers.net.reactor.Link` takes less CPU time and needs no tasks, so `nursery` may be
-    None. `max_size` is the limit of a message in bytes that `protocol` was given. `text_only` discards binary
-    messages.
+    Either call `receive` for each message, or call `listen` once. Messages that were read together get an
+    upper bound as their arrival time: `Stamp.COALESCED`. A text message that is not UTF-8 ends the
+    connection, as in browsers: RFC 6455, section 8.1. `text_only` discards binary messages.
     """
 
-    def __init__(
-        self,
-        nursery: trio.Nursery | None,
-        stream: trio.abc.Stream | Link,
-        protocol: ClientProtocol,
-        *,
-        max_size: int = ANSWER_BYTES_MAX,
-        text_only: bool = False,
-    ) -> None:
-        if isinstance(stream, trio.abc.Stream):
-            assert nursery is not None
-            stream = StreamLink(nursery, stream)
-        self.protocol = protocol
-        self.response: Response | None = None
-        """The server's answer to the handshake. None after `listen` was called."""
-        self.alive_at = trio.current_time()
-        self._link = stream
-        self._frames = FrameReader(protocol, max_size)
-        self._arrival = Arrival(0, self.alive_at, Stamp.USER)
-        self._parts = bytearray()
-        """The data of the frames of an unfinished message."""
-        self._is_in_binary = False
-        """Whether the first of these frames was binary."""
-        self._is_skipping = False
-        """Whether their message is too large."""
+    _stream: WebsocketStream
+
+    def __init__(self, text_only: bool = False) -> None:
+        self.status = 0
+        """That of the server's answer to the handshake."""
+        self.headers = NO_HEADERS
+        """Those of that answer. Empty after `listen` was called."""
+        self.failure: Exception | None = None
+        """What has broken the stream, or the bug that has ended the connection."""
         self._text_only = text_only
-        self._has_failed = False
-        """True after invalid text. The messages that followed it in the same read are discarded."""
+        self._websocket: ClientConnection | None = None
+        self._tasks, self._outbox = BackgroundTasks(), Outbox()
+        self._pings = 0
+        self._is_closing = self._has_sent_close = self._is_over = False
+        self._end: Exception | None = None
         self._messages: list[tuple[bytes, Arrival]] = []  # an empty deque takes 700 bytes
         self._on_message: OnMessage | None = None
         self._on_end: Callable[[], None] = _nothing
-        self._changed = WaitingTasks()
-        """Wakes the tasks that wait for a message, for the handshake or for the end."""
-        stream.receive = self._receive
+        self._changed = ParkingLot()
+        """Wakes the tasks that wait for a message, for room in `_messages`, or for a change of state."""
+
+    async def open(
+        self,
+        stream: WebsocketStream,
+        uri: str,
+        headers: Mapping[str, str] | None = None,
+        subprotocols: Sequence[str] = (),
+        compresses: bool = False,
+    ) -> None:
+        """Perform the opening handshake. Raises what `websockets.trio.client.connect` raises."""
+        self._stream = stream
+        connecting = connect(
+            uri,
+            stream=stream,
+            subprotocols=[Subprotocol(name) for name in subprotocols] or None,
+            extensions=[DEFLATE] if compresses else None,
+            compression=None,
+            additional_headers=headers,
+            user_agent_header=AGENT,
+            open_timeout=None,
+            ping_interval=None,
+            close_timeout=CLOSE_WITHIN_S,
+            max_size=ANSWER_BYTES_MAX,
+            max_queue=0,
+            logger=SILENT,
+        )
+        self._tasks.start(partial(self._run, connecting), self._fail)
+        while self._websocket is None and not self._is_over:
+            await self._changed.park()
+        if self._websocket is None:
+            raise self._handshake_failure()
+
+    def _handshake_failure(self) -> Exception:
+        error, self._end = self._end or ConnectionResetError(), None
+        # The library wraps a redirect in the error that it cannot follow it.
+        if isinstance(refused := error.__cause__ or error.__context__, InvalidStatus):
+            error = refused
+        if isinstance(error, InvalidStatus):
+            self.status, self.headers = error.response.status_code, _headers_of(error.response)
+        # With TLS 1.3, the client learns only now that its certificate is rejected.
+        if self.failure is not None and client_rejection(self.failure):
+            error.__cause__ = self.failure
+        return error
+
+    async def _run(self, connecting: connect) -> None:
+        try:
+            async with connecting as websocket, trio.open_nursery() as nursery:
+                assert websocket.response is not None
+                self.status, self.headers = websocket.response.status_code, _headers_of(websocket.response)
+                self._websocket, self._stream.on_sent = websocket, self._note_close_frame
+                self._note_close_frame()  # one may have come with the handshake
+                self._changed.unpark_all()
+                nursery.start_soon(self._send_messages)
+                try:
+                    await self._receive_messages(websocket)
+                except ConnectionClosed as end:
+                    self._end = end
+                except Exception as bug:  # noqa: BLE001 - `ended` raises it
+                    self.failure = bug
+                self.abort()
+        except Exception as error:  # noqa: BLE001 - `open` or `ended` raises it
+            self._fail(error)
+        finally:
+            self.failure = self.failure or self._stream.failure
+            self._is_over, self._stream.on_sent = True, None
+            self._changed.unpark_all()
+            self._on_end()
+
+    def _fail(self, error: Exception) -> None:
+        if self._websocket is None:
+            self._end = error
+        else:
+            self.failure = cast(Exception, innermost_errors(error)[0])
+
+    async def _send_messages(self) -> None:
+        with suppress(ConnectionClosed):
+            await self._outbox.run()
+        await self._stream.aclose()
+
+    async def _receive_messages(self, websocket: ClientConnection) -> None:
+        while True:
+            self._pass_on(await websocket.recv())
+            while len(self._messages) >= UNREAD_MAX and self.is_open:
+                await self._changed.park()
+
+    def _pass_on(self, data: str | bytes) -> None:
+        if self._text_only and not isinstance(data, str):
+            return
+        message = data.encode() if isinstance(data, str) else Binary(data)
+        if self._on_message is not None:
+            self._on_message(message, self._stream.arrival)
+        else:
+            self._messages.append((message, self._stream.arrival))
+            self._changed.unpark_all()
+
+    def _note_close_frame(self) -> None:
+        # After a close frame the library waits without a limit for the server to close the connection.
+        if self._websocket is not None and self._websocket.state is not State.OPEN:
+            self._has_sent_close = True
+            self._outbox.end_within(CLOSE_WITHIN_S)
+            self._changed.unpark_all()
 
     @property
-    def headers(self) -> httpx.Headers:
-        """The headers of `response`."""
-        return _headers_of(self.response) if self.response else httpx.Headers()
-
-    async def handshake(
-        self, additional_headers: Mapping[str, str] | None = None, user_agent_header: str | None = None
-    ) -> None:
-        """Perform the opening handshake of the websocket. Raises InvalidHandshake if it fails.
-
-        Raises InvalidRequest if a header has a character that HTTP does not allow.
-        """
-        request = self.protocol.connect()
-        try:
-            request.headers.update(additional_headers or {})
-        except InvalidHeaderValue as invalid:  # its text has the value, which may be a secret
-            raise InvalidRequest(f"the header {invalid.name} has a character that HTTP forbids") from None
-        if user_agent_header is not None:
-            request.headers.setdefault("User-Agent", user_agent_header)
-        self.protocol.send_request(request)
-        self._flush()
-        while self.response is None and self.protocol.handshake_exc is None:
-            await self._changed.wait()
-        if (error := self.protocol.handshake_exc) is not None:
-            # The library reports only that the connection ended. With TLS 1.3 the reason can be the client's
-            # certificate.
-            cause = self._link.failure
-            raise error from cause if cause is not None and client_rejection(cause) else error.__cause__
-
-    # --- receiving: called by the reactor -------------------------------------------------------------------
-
-    def _receive(self, data: bytes, arrival: Arrival) -> None:
-        events = self._frames.feed(data) if data else self._frames.end()
-        if events:
-            self.alive_at = arrival.at
-            if len(events) > 1:
-                self._arrival = arrival.coalesced()
-                for event in events[:-1]:
-                    self.process_event(event)
-            self._arrival = arrival
-            self.process_event(events[-1])
-        self._flush()
-        if self.protocol.state is not State.OPEN:
-            self._on_end()
-            self._changed.wake()
-
-    def process_event(self, event: bytes | Event) -> None:
-        """Process one complete message, one frame, or the server's answer to the opening handshake.
-
-        A message goes to the function given to `listen`, or is kept for `receive`. Frames of a divided
-        message are collected until it is complete. Other frames are ignored, because the package `websockets`
-        has answered them already. The answer to the handshake is stored in `response`.
-        """
-        if type(event) is SkippedFrame:
-            self._is_skipping = True
-        elif isinstance(event, bytes):
-            self._pass_on(event)
-        elif isinstance(event, Response):
-            self.response = event
-            self._changed.wake()
-        elif isinstance(event, Frame) and event.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
-            if event.opcode is not Opcode.CONT:
-                self._is_in_binary = event.opcode is Opcode.BINARY
-            self._parts += event.data
-            if event.fin:
-                message = bytes(self._parts)
-                self._parts.clear()
-                if not self._is_skipping:
-                    self._pass_on(Binary(message) if self._is_in_binary else message)
-                self._is_skipping = False
-
-    def _pass_on(self, message: bytes) -> None:
-        if type(message) is Binary:
-            if self._text_only:
-                return
-        elif not message.isascii():
-            self._fail_unless_utf8(message)
-        if self._has_failed:
-            return
-        if self._on_message is not None:
-            self._on_message(message, self._arrival)
-            return
-        self._messages.append((message, self._arrival))
-        if len(self._messages) >= UNREAD_MAX:
-            self._link.pause()
-        self._changed.wake()
-
-    def _fail_unless_utf8(self, text: bytes) -> None:
-        # A driver's JSON decoder would not notice invalid bytes in the fields that it skips.
-        try:
-            text.decode()
-        except UnicodeDecodeError:
-            self._has_failed = True
-            if self.is_open:
-                self.protocol.fail(CloseCode.INVALID_DATA, "the chat sent text that is not UTF-8")
-
-    def _flush(self) -> None:
-        # An empty entry stands for the end of what this side sends. The connection is closed soon after it
-        # anyway.
-        for data in self.protocol.data_to_send():
-            if data:
-                self._link.write(data)
-
-    # --- for drivers ----------------------------------------------------------------------------------------
+    def alive_at(self) -> float:
+        """When data of any kind last arrived, in monotonic seconds."""
+        return self._stream.last_read.at
 
     @property
     def is_open(self) -> bool:
         """True while messages can be sent."""
-        return self.protocol.state is State.OPEN
+        websocket = self._websocket
+        return websocket is not None and websocket.state is State.OPEN and not self._is_closing
 
     def listen(self, on_message: OnMessage, on_end: Callable[[], None]) -> None:
         """Call `on_message` with each message and its arrival time, and `on_end` when the connection ends.
 
         These functions must not wait. If `on_message` raises an exception, later messages are discarded.
         """
-        self.response = None  # its headers take more than a kilobyte
+        self.headers = NO_HEADERS  # they take more than a kilobyte
         self._on_message, self._on_end = on_message, on_end
+        self._stream.measured.is_session = True
         unread, self._messages = self._messages, []
         for message, arrival in unread:
             on_message(message, arrival)
-        self._link.resume()
-        if not self.is_open:
+        self._changed.unpark_all()
+        if self._is_over:
             on_end()
 
     async def receive(self) -> tuple[bytes, Arrival]:
@@ -423,19 +416,16 @@ class DatedConnection:
         Raises ConnectionClosed if the connection has ended.
         """
         while not self._messages:
-            if not self.is_open:
+            if self._is_over:
                 raise await self.ended()
-            await self._changed.wait()
-        message = self._messages.pop(0)
-        if len(self._messages) < UNREAD_MAX:
-            self._link.resume()
-        return message
+            await self._changed.park()
+        self._changed.unpark_all()
+        return self._messages.pop(0)
 
-    def post(self, message: str | bytes) -> None:
-        """Send a text message without waiting. It is discarded if the connection has ended."""
-        if self.is_open:
-            self.protocol.send_text(message.encode() if isinstance(message, str) else message)
-            self._flush()
+    def post(self, message: str | bytes, *, text: bool = True) -> None:
+        """Send a message without waiting. It is discarded if the connection has ended."""
+        if self._websocket is not None and self.is_open:
+            self._outbox.put(partial(self._websocket.send, message, text=text), len(message))
 
     async def send(self, message: str | bytes, *, text: bool | None = None) -> None:
         """Send a message: `str` as a text message, `bytes` as a binary one.
@@ -445,24 +435,19 @@ class DatedConnection:
         """
         if not self.is_open:
             raise await self.ended()
-        if isinstance(message, str) or text:
-            self.post(message)
-        else:
-            self.protocol.send_binary(message)
-            self._flush()
-        await self._link.wait_written()
+        self.post(message, text=isinstance(message, str) or bool(text))
+        await self._outbox.wait_sent()
 
     def post_ping(self) -> None:
         """Send a ping without waiting. It is discarded if the connection has ended."""
         if self.is_open:
-            self.protocol.send_ping(b"canary")
-            self._flush()
+            self._outbox.put(self._send_ping)
 
-    def post_close(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
-        """Begin to close the websocket, without waiting. `aclose` must follow."""
-        if self.is_open:
-            self.protocol.send_close(code, reason)
-            self._flush()
+    async def _send_ping(self) -> None:
+        assert self._websocket is not None
+        self._pings += 1
+        with suppress(ConcurrencyError):  # the last ping with this data still waits
+            await self._websocket.ping(b"canary %d" % (self._pings % PINGS_MAX))
 
     async def ping(self) -> None:
         """Send a ping without waiting for the answer. Raises ConnectionClosed if the connection has ended."""
@@ -470,58 +455,47 @@ class DatedConnection:
             raise await self.ended()
         self.post_ping()
 
+    def post_close(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
+        """Begin to close the websocket, without waiting. `aclose` must follow."""
+        if self._websocket is not None and self.is_open:
+            self._outbox.put(partial(self._websocket.aclose, code, reason))
+        self._is_closing = True
+        self._outbox.end_within(CLOSE_WITHIN_S)
+        self._changed.unpark_all()
+
     async def ended(self) -> ConnectionClosed:
         """Wait until the other side has closed the connection, but at most 1 s, then close it on this side.
 
         Returns the reason for the end, as a ConnectionClosed error. If a bug has ended the connection, it is
         raised.
         """
-        await self._wait_closed()
-        reason = self._abort()
-        raise_if_bug(self._link)
-        return reason
-
-    async def _wait_closed(self) -> None:
-        with trio.move_on_after(CLOSE_WITHIN_S):
-            while self.protocol.state is not State.CLOSED:
-                await self._changed.wait()
-
-    def _abort(self) -> ConnectionClosed:
-        self._link.close()
-        self.protocol.receive_eof()  # completes the state; it does nothing if the end was received before
-        self.protocol.data_to_send()
-        _break_cycles(self.protocol)
-        error = self.protocol.close_exc
-        if self._link.failure is not None:
-            error.__cause__ = self._link.failure
-        return error
+        self._is_closing = True
+        self._outbox.end_within(CLOSE_WITHIN_S)
+        self._changed.unpark_all()
+        while not self._is_over:
+            await self._changed.park()
+        raise_if_bug(self.failure)
+        return self._end if isinstance(self._end, ConnectionClosed) else ConnectionClosedError(None, None)
 
     async def aclose(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
         """Close the websocket and discard unread messages. Waits up to 1 s for the other side."""
         self._on_message, self._on_end = _discard, _nothing
         self._messages.clear()
+        self.post_close(code, reason)
         try:
-            if self.is_open:
-                self.post_close(code, reason)
-                self._link.resume()
-            await self._wait_closed()
+            with trio.CancelScope(shield=True):  # a cancelled task sends its close frame too
+                while not (self._has_sent_close or self._is_over):
+                    await self._changed.park()
+            while not self._is_over:
+                await self._changed.park()
         finally:
-            self._abort()
+            self.abort()
+            await trio.aclose_forcefully(self._stream)
 
-
-def _break_cycles(protocol: ClientProtocol) -> None:
-    """Let a closed protocol be freed without garbage collection, which is rare: see `canary.memory`.
-
-    Its parser is a generator whose frame refers to it, and so does the traceback of the parser's error:
-    `Protocol.parse` in `websockets/protocol.py`.
-    """
-    protocol.parser.close()
-    if protocol.parser_exc is not None:
-        protocol.parser_exc.__traceback__ = None
-
-
-def _nothing() -> None:
-    """Do nothing."""
+    def abort(self) -> None:
+        """End the tasks of the connection, which close it without a close frame."""
+        self._is_closing = True
+        self._tasks.cancel()
 
 
 class Datable(Protocol[Message]):
@@ -580,8 +554,9 @@ class Silence:
 
 
 def _handshake_error(error: Exception, url: str, chat: str, refusal: Refusal) -> AttachError:
-    if isinstance(error, InvalidRequest):
-        return error
+    if isinstance(error, InvalidHeaderValue) and error.name != "Sec-WebSocket-Accept":
+        # A header of the request. The text of the error has its value, which may be a secret.
+        return InvalidRequest(f"the header {error.name} has a character that HTTP forbids")
     if isinstance(error, InvalidStatus):
         response = error.response
         if response.status_code in REDIRECTS and (targets := response.headers.get_all("Location")):
@@ -631,6 +606,8 @@ def ended_at_login(error: ConnectionClosed, url: str) -> AttachError:
 
 def session_ended(error: ConnectionClosed) -> SessionEnded:
     """Return the error to raise after the websocket of a session was closed."""
+    if error.sent is not None and error.sent.code == CloseCode.MESSAGE_TOO_BIG and is_closed_by_us(error):
+        return MessageTooLarge(f"a message was too large for canary: {error.sent.reason}", code=CLOSED)
     ending = SessionEnded(how_ended(error), violation=is_violation(error))
     ending.is_orderly = chat_closed_with(error, CloseCode.GOING_AWAY, CloseCode.SERVICE_RESTART)
     return ending

@@ -16,7 +16,7 @@ import trio
 
 from canary.drivers import OwnFault, Part
 from canary.drivers.net.resolver import without_previous_answers
-from canary.drivers.net.transport import Dial
+from canary.drivers.net.reuse import Dial
 from canary.drivers.network import address_of
 from canary.events import Stalled
 from canary.judge.own_health.selfcheck import SelfCheck

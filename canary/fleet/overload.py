@@ -9,7 +9,7 @@ There are three signs:
 
 from collections.abc import Iterable
 
-from canary.drivers.net.reactor import unread_since
+from canary.drivers.net.stream import unread_since
 from canary.events import NO_CPU, OVERLOADED, Attached, CanaryName, Fact, Received, StallCause, Stalled, Stamp
 from canary.fleet.fact_queue import FactQueue
 

@@ -26,7 +26,7 @@ class HttpsServer:
         self.protocols: list[str | None] = []
         """The protocol that ALPN has chosen for every request."""
         self._context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-        self._context.set_alpn_protocols(["h2", "http/1.1"])
+        self._context.set_alpn_protocols(["http/1.1", "h2"])
 
     def use(self, **certificate) -> bytes:
         authority = new_authority()

@@ -90,7 +90,7 @@ async def errors(calls: Calls, canary: Canary) -> list[DriverError]:
         ),
         pytest.param(answer(b"?", "200 OK", "Content-Encoding: br"), "packed as br", id="brotli"),
         pytest.param(answer(b"", "200 OK", "Content-Length: 7"), "Content-Length", id="two lengths"),
-        pytest.param(b"HTTP/1.1 2000 OK\r\n\r\n", "Invalid response status", id="status"),
+        pytest.param(b"HTTP/1.1 2000 OK\r\n\r\n", "illegal status line", id="status"),
     ],
 )
 async def test_an_invalid_answer_is_reported_as_the_servers_fault(serve, calls, sent, text):

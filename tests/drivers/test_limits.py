@@ -5,19 +5,15 @@ much.
 import time
 
 import pytest
-from websockets.client import ClientProtocol
-from websockets.uri import parse_uri
 
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.messages import MASK, masked
 from canary.drivers.lenient_json import read_json
-from canary.drivers.net.http1 import AnswerReader
 from canary.drivers.tags import recognise_text
 from canary.drivers.text import READ_CHARS_MAX, clean_text
-from canary.drivers.websocket import DatedConnection
 from canary.drivers.xmpp.tcp import _Document
 from canary.drivers.xmpp.xmlstream import STANZA_BYTES_MAX, XmlTooLarge, _parsed
-from tests.drivers.net.scripted import ScriptedLink
+from tests.drivers.net.scripted import opened
 
 STOMP_HEAD = b"MESSAGE\ndestination:/topic/a\n"
 
@@ -34,11 +30,6 @@ def read_xml(*parts):
     return [stanza.tag for part in parts for stanza in document.feed(part)]
 
 
-def read_chunks(count):
-    reader = AnswerReader()
-    reader.feed(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * count)
-
-
 READERS = {
     "STOMP, many frames": lambda n: read_frames("stomp", (STOMP_HEAD + b"\n" + b"x" * 400 + b"\0") * n),
     "STOMP, a body in parts": lambda n: read_frames("stomp", STOMP_HEAD + b"\n", *[b"x" * 800] * n),
@@ -51,7 +42,6 @@ READERS = {
     "XML, a text in parts": lambda n: read_xml(b"<a>", *[b"x" * 100] * n),
     "JSON to repair": lambda n: read_json(rb'{"\ud83d":[1e999,' * n + b"%d" % time.time_ns() + b"]}" * n),
     "XML, a tag in parts": lambda n: read_xml(b"<a b='", *[b">" * 100] * n),
-    "HTTP chunks": read_chunks,
     "tags": lambda n: recognise_text({"a": ["cnry1 e.a.1 fleet aaaa0 " * n]}, "fleet"),
 }
 
@@ -131,11 +121,9 @@ def test_a_websocket_has_the_same_limits_for_xml(stanza):
 
 
 async def test_a_compressed_websocket_frame_is_not_unpacked():
-    link = ScriptedLink(lambda head: [head])
-    websocket = DatedConnection(None, link, ClientProtocol(parse_uri("ws://a/")))
-    await websocket.handshake()
+    link, websocket = await opened()
     assert b"permessage-deflate" not in link.written
-    link.give(b"\xc1\x03\x4a\x04\x00")
+    await link.give(b"\xc1\x03\x4a\x04\x00")
     assert not websocket.is_open
 
 

@@ -2,69 +2,31 @@
 
 import json
 import weakref
+from collections import Counter
 from collections.abc import Callable
+from random import Random
 
 import pytest
 import trio
 import trio.testing
-from websockets.client import ClientProtocol
+from trio.testing import lockstep_stream_pair
 from websockets.exceptions import ConnectionClosed
-from websockets.uri import parse_uri
 
 from canary import wire
 from canary.drivers import Receipt, SessionEnded
 from canary.drivers.centrifugo.lookups import CentrifugoSession
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.reactor import reactor_running
 from canary.drivers.stream.session import StreamSession
 from canary.drivers.websocket import DatedConnection, session_ended
 from canary.drivers.xmpp import XmppDriver
 from canary.drivers.xmpp.driver import XmppSession
 from canary.drivers.xmpp.xmlstream import LostStream, XmlStream
 from canary.events import Stamp
-from tests.drivers.net.scripted import BINARY, ScriptedLink
+from tests.drivers.net.scripted import BINARY, opened
 from tests.drivers.xmpp import accounts as xmpp
 from tests.drivers.xmppserver import MANAGEMENT
-from tests.support.fast_chat import PING, TEXT, frame, frames_in
-
-ARRIVED = Arrival(7, 41.5, Stamp.KERNEL)
-"""An arrival time that differs from the present."""
-
-
-class Link(ScriptedLink):
-    """A connection that opens a websocket at once, and notes whether it is read."""
-
-    is_paused = False
-    waits = 0
-
-    def __init__(self) -> None:
-        super().__init__(lambda head: [head])
-
-    async def wait_written(self) -> None:
-        self.waits += 1
-
-    def pause(self) -> None:
-        self.is_paused = True
-
-    def resume(self) -> None:
-        self.is_paused = False
-
-    def close(self) -> None:
-        self.receive = lambda data, arrival: None
-
-    def pings(self) -> int:
-        frames = frames_in(bytearray(self.written.partition(b"\r\n\r\n")[2]))
-        return sum(opcode == PING for opcode, _ in frames)
-
-
-async def opened(**options) -> tuple[Link, DatedConnection]:
-    link = Link()
-    # Drivers for earlier versions give limits.
-    websocket = DatedConnection(None, link, ClientProtocol(parse_uri("ws://chat/")), **options)
-    await websocket.handshake()
-    return link, websocket
-
+from tests.support.fast_chat import PING, TEXT, frame
 
 # --- times --------------------------------------------------------------------------------------------------
 
@@ -91,16 +53,32 @@ async def test_a_receipt_has_the_arrival_time_of_its_frame_and_not_that_of_its_p
     session, heartbeat = session_on(websocket, canaries[0]), beat(canaries[0])
     data = frame(json.dumps(event(wire.encode(heartbeat, "drill", 1.0))).encode())
     for at in (41.5, 43.5):  # the second time the message is known
-        link.receive(data, Arrival(7, at, Stamp.KERNEL))
+        await link.give(data, Arrival(7, at, Stamp.KERNEL))
         assert await anext(session.receipts()) == Receipt(heartbeat.id, at, Stamp.KERNEL, True)
         assert session.alive_at == at
 
 
 @pytest.mark.parametrize(("stamp", "earlier"), [(Stamp.KERNEL, Stamp.COALESCED), (Stamp.USER, Stamp.USER)])
-async def test_only_a_time_of_the_kernel_is_an_upper_bound_for_earlier_messages_of_a_read(stamp, earlier):
+async def test_only_a_time_of_the_kernel_is_an_upper_bound_for_the_messages_of_one_read(stamp, earlier):
     link, websocket = await opened()
-    link.receive(frame(b"one") + frame(b"two"), Arrival(7, 41.5, stamp))
-    assert [(await websocket.receive())[1].stamp for _ in range(2)] == [earlier, stamp]
+    await link.give(frame(b"one") + frame(b"two"), Arrival(7, 41.5, stamp))
+    await link.give(frame(b"three"), Arrival(8, 42.5, stamp))
+    arrivals = [(await websocket.receive())[1] for _ in range(3)]
+    assert arrivals == [Arrival(7, 41.5, earlier), Arrival(7, 41.5, earlier), Arrival(8, 42.5, stamp)]
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_each_message_has_the_time_of_its_own_read_also_if_the_next_read_is_ready(seed):
+    (link, websocket), random, taken, expected = await opened(), Random(seed), [], []
+    websocket.listen(lambda message, arrival: taken.append((message, arrival.read)), lambda: None)
+    for read in range(30):
+        messages = [b"%d.%d" % (read, number) for number in range(random.choice([0, 1, 1, 1, 2, 3]))]
+        frames = [random.choice([frame, divided])(message, TEXT) for message in messages]
+        frames += [frame(b"", PING)] * (not frames or random.random() < 0.2)
+        link.put(b"".join(frames), Arrival(read, 41.5, Stamp.KERNEL))
+        expected += [(message, read) for message in messages]
+    await trio.testing.wait_all_tasks_blocked()
+    assert taken == expected
 
 
 async def test_an_acknowledgement_of_centrifugo_has_its_arrival_time(canaries, nursery):
@@ -112,7 +90,7 @@ async def test_an_acknowledgement_of_centrifugo_has_its_arrival_time(canaries, n
 
     nursery.start_soon(publish)
     await trio.testing.wait_all_tasks_blocked()
-    link.receive(frame(b'{"id": 1, "publish": {}}'), ARRIVED)
+    await link.give(frame(b'{"id": 1, "publish": {}}'))
     await trio.testing.wait_all_tasks_blocked()
     assert acknowledged == [41.5]
 
@@ -132,7 +110,7 @@ async def test_receipts_and_acknowledgements_of_xmpp_have_their_arrival_times(be
         nursery.start_soon(send)
         await trio.testing.wait_all_tasks_blocked()
         for element in (stanza, f'<a {MANAGEMENT} h="1"/>'):
-            link.receive(frame(element.encode()), ARRIVED)
+            await link.give(frame(element.encode()))
         assert await anext(session.receipts()) == Receipt(heartbeat.id, 41.5, Stamp.KERNEL, True)
         await trio.testing.wait_all_tasks_blocked()
     assert acknowledged == [41.5]
@@ -140,7 +118,7 @@ async def test_receipts_and_acknowledgements_of_xmpp_have_their_arrival_times(be
 
 async def test_a_stanza_for_a_connection_that_has_just_broken_ends_the_session():
     link, connection = await opened()
-    link.receive(b"", ARRIVED)
+    await link.give(b"")
     with pytest.raises(SessionEnded, match="the connection broke"):
         await XmlStream(connection, "s1", LostStream("", "tweety@chat.test/1", 0, 0)).deliver([])
 
@@ -151,9 +129,9 @@ async def test_an_xmpp_stream_can_be_read_by_an_async_function():
 
     async def hear(stanza, arrival: Arrival) -> None:
         heard.append((stanza.get("id"), arrival.at))
-        link.receive(frame(xmpp.stanza("presence", id="2").encode()) if len(heard) == 1 else b"", ARRIVED)
+        link.put(frame(xmpp.stanza("presence", id="2").encode()) if len(heard) == 1 else b"")
 
-    link.receive(frame(xmpp.stanza("message", id="1").encode()), ARRIVED)
+    await link.give(frame(xmpp.stanza("message", id="1").encode()))
     await xml.read(hear)
     assert (heard, str(xml.ending)) == ([("1", 41.5), ("2", 41.5)], "the connection broke")
 
@@ -161,37 +139,47 @@ async def test_an_xmpp_stream_can_be_read_by_an_async_function():
 # --- how much is kept ---------------------------------------------------------------------------------------
 
 
-async def test_reading_stops_with_the_sixteenth_unread_message_and_goes_on_when_one_is_taken():
+async def test_reading_stops_while_sixteen_messages_are_unread_and_goes_on_when_they_are_taken():
     link, websocket = await opened()
-    paused = []
-    for _ in range(16):
-        link.receive(frame(b"x"), ARRIVED)
-        paused.append(link.is_paused)
-    assert paused == [False] * 15 + [True]
-    await websocket.receive()
-    assert not link.is_paused
-
-
-async def test_reading_goes_on_when_a_function_takes_the_messages():
-    link, websocket = await opened()
-    messages = [b"%d" % number for number in range(20)]
-    for message in messages[:16]:
-        link.receive(frame(message), ARRIVED)
-    taken = []
+    messages = [b"%d" % number for number in range(30)]
+    for message in messages:
+        await link.give(frame(message))
+    assert link.unread == 30 - 17, "the library keeps one"
+    taken = [(await websocket.receive())[0]]
+    await trio.testing.wait_all_tasks_blocked()
+    assert link.unread == 30 - 18
     websocket.listen(lambda message, _: taken.append(message), lambda: None)
-    assert not link.is_paused
-    for message in messages[16:]:
-        link.receive(frame(message), ARRIVED)
-    assert (taken, link.is_paused) == (messages, False)
+    await trio.testing.wait_all_tasks_blocked()
+    assert taken == messages
 
 
 async def test_a_connection_with_unread_messages_is_read_again_when_it_is_closed(autojump_clock):
     """The answer of the chat comes after these messages."""
     link, websocket = await opened()
-    for _ in range(16):
-        link.receive(frame(b"x"), ARRIVED)
-    await websocket.aclose()
-    assert not link.is_paused
+    for data in (*[frame(b"x")] * 30, CLOSED_BY_CHAT, b""):
+        await link.give(data)
+    with trio.fail_after(0.5):
+        await websocket.aclose()
+
+
+async def test_a_connection_ends_if_the_other_side_reads_nothing():
+    link, websocket = await opened()
+    stuck = lockstep_stream_pair()[0]
+    link.send_all, link.receive_some, link.aclose = stuck.send_all, stuck.receive_some, stuck.aclose
+    await link.give(frame(b"x"))
+    for _ in range(18):
+        websocket.post(bytes(2**20))
+    await trio.testing.wait_all_tasks_blocked()
+    assert not websocket.is_open
+    assert str(session_ended(await websocket.ended())) == "the connection broke"
+
+
+async def test_a_server_that_answers_no_ping_gets_a_limited_number():
+    link, websocket = await opened()
+    for _ in range(300):
+        websocket.post_ping()
+    await trio.testing.wait_all_tasks_blocked()
+    assert (len(link.frames), websocket.is_open) == (256, True)
 
 
 def test_only_the_last_eight_messages_are_remembered():
@@ -232,9 +220,9 @@ async def test_a_session_that_has_just_received_data_sends_no_ping(nursery, auto
     nursery.start_soon(anext, QuietSession(websocket))
     for data_after_s, checked_after_s, pings in ((1.6, 2.1, 0), (3.4, 4.1, 1), (5.6, 6.1, 1)):
         await trio.sleep_until(began_at + data_after_s)
-        websocket.alive_at = trio.current_time()
+        await link.give(frame(b"x"), Arrival(1, trio.current_time(), Stamp.USER))
         await trio.sleep_until(began_at + checked_after_s)
-        assert link.pings() == pings
+        assert [opcode for opcode, _ in link.frames] == [PING] * pings
     nursery.cancel_scope.cancel()
 
 
@@ -242,12 +230,11 @@ async def test_a_session_whose_receipts_are_no_longer_taken_is_not_checked(autoj
     link, websocket = await opened()
     session = QuietSession(websocket)
     session._start()
-    async with reactor_running():
-        with trio.move_on_after(1):
-            await session.pass_receipts(pytest.fail)
-        await trio.sleep(60)
-        assert session.is_open
-    assert link.pings() == 0
+    with trio.move_on_after(1):
+        await session.pass_receipts(pytest.fail)
+    await trio.sleep(60)
+    assert session.is_open
+    assert not link.frames
 
 
 async def test_a_session_that_is_read_again_is_checked_as_often_as_before(autojump_clock):
@@ -255,11 +242,25 @@ async def test_a_session_that_is_read_again_is_checked_as_often_as_before(autoju
     _, websocket = await opened()
     session = QuietSession(websocket)
     session._start()
-    async with reactor_running():
-        for lasting_s in (1, 4):
-            with trio.move_on_after(lasting_s):
-                await session.pass_receipts(pytest.fail)
-        assert session.is_open
+    for lasting_s in (1, 4):
+        with trio.move_on_after(lasting_s):
+            await session.pass_receipts(pytest.fail)
+    assert session.is_open
+
+
+async def test_up_to_fifty_sessions_are_checked_at_the_same_moments(nursery, autojump_clock):
+    checked_at, began_at = Counter(), trio.current_time()
+
+    class Counted(QuietSession):
+        def _check(self) -> None:
+            checked_at[round(trio.current_time() - began_at, 2)] += 1
+
+    for _ in range(60):
+        nursery.start_soon(Counted((await opened())[1]).pass_receipts, pytest.fail)
+        await trio.sleep(0.01)
+    await trio.sleep(4.4)
+    assert checked_at == {2.0: 50, 2.5: 10, 4.0: 50, 4.5: 10}
+    nursery.cancel_scope.cancel()
 
 
 async def test_what_arrives_after_the_end_of_a_session_is_ignored(canaries, beat):
@@ -272,7 +273,7 @@ async def test_what_arrives_after_the_end_of_a_session_is_ignored(canaries, beat
         return frame(json.dumps({"push": {"channel": "x", "pub": {"data": data, "offset": 1}}}).encode())
 
     for data in (push(1), frame(b"no JSON"), push(1), push(2)):
-        link.receive(data, ARRIVED)
+        await link.give(data)
     assert (await anext(session.receipts())).heartbeat == beat(canaries[0], 1).id
     with pytest.raises(SessionEnded, match="not Centrifugo's protocol"):
         await anext(session.receipts())
@@ -282,12 +283,12 @@ async def test_a_closed_session_needs_no_garbage_collection(canaries):
     """A large fleet would otherwise keep a thousand closed connections in memory."""
     link, websocket = await opened()
     session = centrifugo(websocket, canaries[0])
-    parts = [weakref.ref(part) for part in (session, websocket)]
+    watched = weakref.ref(session)
     for data in (CLOSED_BY_CHAT, b""):
-        link.receive(data, ARRIVED)
+        await link.give(data)
     await websocket.aclose()
-    del link, websocket, session
-    assert not any(part() for part in parts)
+    del session
+    assert watched() is None
 
 
 @pytest.mark.parametrize("is_known", [False, True])
@@ -296,7 +297,7 @@ async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canari
     session = centrifugo(websocket, canaries[0])
     event = {"push": {"channel": "x", "pub": {"data": wire.encode(beat(canaries[0]), "drill", 1.0)}}}
     if is_known:  # another session has received the message
-        link.receive(frame(json.dumps(event).encode()), ARRIVED)
+        await link.give(frame(json.dumps(event).encode()))
         await anext(session.receipts())
 
     def fail(_: Receipt) -> None:
@@ -306,20 +307,41 @@ async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canari
         with pytest.raises(LookupError):
             await session.pass_receipts(fail)
 
-    async with reactor_running(), trio.open_nursery() as reading:
+    async with trio.open_nursery() as reading:
         reading.start_soon(read)
         await trio.testing.wait_all_tasks_blocked()
-        link.receive(frame(json.dumps(event).encode()), ARRIVED)
+        await link.give(frame(json.dumps(event).encode()))
     assert not session.is_open
 
 
 async def test_who_listens_after_the_end_learns_of_it_and_of_its_cause():
     link, websocket = await opened()
-    link.failure, ended = ConnectionResetError("reset"), []
-    link.receive(b"", ARRIVED)
+    failure, ended = ConnectionResetError("reset"), []
+    await link.give(failure)
     websocket.listen(pytest.fail, lambda: ended.append(True))
     assert ended == [True]
-    assert (await websocket.ended()).__cause__ is link.failure
+    assert (await websocket.ended()).__cause__ is failure
+
+
+@pytest.mark.parametrize("place", ["stream", "driver"])
+async def test_the_owner_of_a_websocket_gets_the_bug_that_ended_it(place):
+    link, websocket = await opened()
+    websocket.listen(lambda message, _: {}[message], lambda: None)
+    await link.give(KeyError() if place == "stream" else frame(b"a") * 3)
+    assert not websocket.is_open
+    with pytest.raises(KeyError):
+        await websocket.ended()
+
+
+async def test_an_answer_that_arrives_with_the_close_frame_counts(canaries, nursery, autojump_clock):
+    link, websocket = await opened()
+    session = centrifugo(websocket, canaries[0])
+    replies = [frame(b'{"id": %d, "publish": {}}' % number) for number in (1, 2, 3)]
+    async with trio.open_nursery() as sends:
+        for _ in replies:
+            sends.start_soon(session.publish, "x", {})
+        await trio.testing.wait_all_tasks_blocked()
+        await link.give(b"".join(replies) + CLOSED_BY_CHAT)
 
 
 CLOSED_BY_CHAT = b"\x88\x02\x03\xe9"  # code 1001
@@ -339,11 +361,11 @@ async def test_a_session_ends_within_a_second_of_its_connection(autojump_clock, 
         with trio.fail_after(1.5), pytest.raises(SessionEnded):
             await session.pass_receipts(pytest.fail)
 
-    async with reactor_running(), trio.open_nursery() as reading:
+    async with trio.open_nursery() as reading:
         if is_read_before:
             reading.start_soon(read)
             await trio.testing.wait_all_tasks_blocked()
-        link.receive(end, ARRIVED)
+        await link.give(end)
         if not is_read_before:
             reading.start_soon(read)
 
@@ -352,10 +374,8 @@ async def test_a_websocket_sends_text_and_bytes_until_it_has_ended():
     link, websocket = await opened()
     for message, as_text in (("one", None), (b"two", True), (b"three", None)):
         await websocket.send(message, text=as_text)
-    frames = frames_in(bytearray(link.written.partition(b"\r\n\r\n")[2]))
-    assert list(frames) == [(TEXT, b"one"), (TEXT, b"two"), (BINARY, b"three")]
-    assert link.waits == 3, "a sender waits until its message is written"
-    link.receive(b"", ARRIVED)
+    assert link.frames == [(TEXT, b"one"), (TEXT, b"two"), (BINARY, b"three")]
+    await link.give(b"")
     for act in (websocket.send("four"), websocket.ping(), websocket.receive()):
         with pytest.raises(ConnectionClosed):
             await act
@@ -363,8 +383,8 @@ async def test_a_websocket_sends_text_and_bytes_until_it_has_ended():
 
 async def test_a_message_within_a_divided_message_breaks_the_protocol(autojump_clock):
     link, websocket = await opened()
-    link.receive(b"\x01\x03one", ARRIVED)  # to be continued
-    link.receive(frame(b"x" * 200), ARRIVED)
+    await link.give(b"\x01\x03one")  # to be continued
+    await link.give(frame(b"x" * 200))
     with pytest.raises(ConnectionClosed) as ended:
         await websocket.receive()
     assert ended.value.sent is not None
@@ -383,14 +403,13 @@ def divided(message: bytes, opcode: int) -> bytes:
 @pytest.mark.parametrize("frames", [frame, divided])
 async def test_text_that_is_not_utf8_ends_the_connection(frames, invalid, autojump_clock):
     link, websocket = await opened()
-    link.receive(frames("é".encode(), TEXT) + frames(b"x" + invalid, TEXT) + frame(b"later"), ARRIVED)
+    await link.give(frames("é".encode(), TEXT) + frames(b"x" + invalid, TEXT) + frame(b"later"))
     assert (await websocket.receive())[0] == "é".encode()
     with pytest.raises(ConnectionClosed) as ended:
         await websocket.receive()
     ending = session_ended(ended.value)
     assert ending.violation
-    assert "1007" in str(ending)
-    assert "not UTF-8" in str(ending)
+    assert "1007 (invalid frame payload data)" in str(ending)
 
 
 @pytest.mark.parametrize("text_only", [False, True])
@@ -399,6 +418,6 @@ async def test_binary_messages_are_discarded_if_only_text_is_wanted(frames, text
     link, websocket = await opened(text_only=text_only)
     taken = []
     websocket.listen(lambda message, _: taken.append(message), lambda: None)
-    link.receive(frames(b"\xff\xfe", BINARY) + frames(b"text", TEXT), ARRIVED)
+    await link.give(frames(b"\xff\xfe", BINARY) + frames(b"text", TEXT))
     assert taken == ([b"text"] if text_only else [b"\xff\xfe", b"text"])
     assert websocket.is_open

@@ -13,8 +13,8 @@ from canary.config import ConfigError
 from canary.config.records import NodeFrom
 from canary.drivers import AttachError, DriverError, EarlyConnection, OwnFault
 from canary.drivers.net.identity import ClientIdentity, connecting_as
+from canary.drivers.net.reuse import REPEATABLE
 from canary.drivers.net.stopwatch import Stopwatch
-from canary.drivers.net.transport import REPEATABLE
 from canary.drivers.network import Sockets, SourceAddressError
 from canary.drivers.node_names import named_node, node_and_build_of
 from canary.drivers.plugins import Drivers

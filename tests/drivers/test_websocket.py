@@ -14,9 +14,9 @@ from websockets.http11 import Request
 from websockets.server import ServerProtocol
 
 from canary.drivers import AttachError, Unreachable, WrongProtocol
-from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
-from canary.drivers.websocket import is_violation, open_websocket
+from canary.drivers.websocket import open_websocket, session_ended
+from canary.fleet.answers import is_own_matter
 from tests.drivers.conftest import accepted_websocket, open_and_close
 from tests.drivers.stream.resets import Reset
 from tests.support.proving import HANG_S
@@ -59,36 +59,28 @@ async def test_a_handshake_that_redirects_is_reported_with_the_target(
 
 
 @pytest.mark.parametrize("frames", [1, 3])
-async def test_a_message_that_is_too_large_is_skipped(odd, canary, frames):
-    async def serve(stream):
-        protocol, part = await accepted_websocket(stream), b"x" * (ANSWER_BYTES_MAX // frames + 1)
-        protocol.send_text(part, fin=frames == 1)
-        for number in range(2, frames + 1):
-            protocol.send_continuation(part, fin=number == frames)
-        protocol.send_text(b"ne", fin=False)
-        protocol.send_continuation(b"xt", fin=True)
-        protocol.send_close()
-        await stream.send_all(b"".join(protocol.data_to_send()))
-        await stream.send_eof()
-
-    odd.websocket = serve
-    async with opened(odd, canary.url) as websocket:
-        assert (await websocket.receive())[0] == b"next"
-
-
-async def test_a_message_that_no_client_accepts_ends_the_connection_and_a_later_ping_is_discarded(
-    odd, canary, autojump_clock
+@pytest.mark.parametrize("surplus", [0, 1])
+async def test_a_message_that_is_too_large_ends_the_session_and_counts_as_no_failure(
+    odd, canary, frames, surplus, autojump_clock
 ):
     async def serve(stream):
         protocol = await accepted_websocket(stream)
-        await stream.send_all(b"".join(protocol.data_to_send()) + b"\x81\x7f" + (100 * 2**20 + 1).to_bytes(8))
+        protocol.send_text(b"x" * (ANSWER_BYTES_MAX + surplus - frames + 1), fin=frames == 1)
+        for number in range(2, frames + 1):
+            protocol.send_continuation(b"x", fin=number == frames)
+        await stream.send_all(b"".join(protocol.data_to_send()))
 
     odd.websocket = serve
     async with opened(odd, canary.url) as websocket:
-        with pytest.raises(ConnectionClosed, match="message too big") as ending:
+        if not surplus:
+            assert len((await websocket.receive())[0]) == ANSWER_BYTES_MAX
+            return
+        with pytest.raises(ConnectionClosed) as closed:
             await websocket.receive()
         websocket.post_ping()
-    assert is_violation(ending.value)
+    ending = session_ended(closed.value)
+    assert (is_own_matter(ending), ending.violation) == (True, False)
+    assert str(ending).startswith("a message was too large for canary")
 
 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
@@ -132,13 +124,12 @@ async def test_a_websocket_that_is_cancelled_closes_its_connection(odd, canary, 
         closed.set()
 
     odd.websocket = listen
-    async with reactor_running():  # as if others were open
-        with scope:
-            async with opened(odd, canary.url):
-                scope.cancel()
-                await trio.sleep_forever()
-        with trio.fail_after(HANG_S):
-            await closed.wait()
+    with scope:
+        async with opened(odd, canary.url):
+            scope.cancel()
+            await trio.sleep_forever()
+    with trio.fail_after(HANG_S):
+        await closed.wait()
 
 
 @pytest.mark.parametrize("known", range(5))
@@ -225,15 +216,14 @@ async def test_a_chat_that_does_not_answer_the_close_is_left_after_a_second(
         codes.append("closed")
 
     odd.websocket = stay_open
-    async with reactor_running():  # another connection is open
-        with pytest.raises(error) if error else nullcontext():
-            async with opened(odd, canary.url):
-                left_at = trio.current_time()
-                if error:
-                    raise error
-        assert trio.current_time() - left_at == pytest.approx(1.0)
-        await trio.testing.wait_all_tasks_blocked()
-        assert codes == [code, "closed"]
+    with pytest.raises(error) if error else nullcontext():
+        async with opened(odd, canary.url):
+            left_at = trio.current_time()
+            if error:
+                raise error
+    assert trio.current_time() - left_at == pytest.approx(1.0)
+    await trio.testing.wait_all_tasks_blocked()
+    assert codes == [code, "closed"]
 
 
 @pytest.mark.parametrize(
@@ -257,12 +247,11 @@ async def test_a_connection_that_becomes_no_websocket_within_five_seconds_is_clo
         closed.set()
 
     odd.websocket = refuse
-    async with reactor_running():  # another connection is open
-        with pytest.raises(error, match=words):
-            await open_and_close(opened(odd, canary.url))
-        assert trio.current_time() - began_at == pytest.approx(after_s)
-        with trio.fail_after(HANG_S):
-            await closed.wait()
+    with pytest.raises(error, match=words):
+        await open_and_close(opened(odd, canary.url))
+    assert trio.current_time() - began_at == pytest.approx(after_s)
+    with trio.fail_after(HANG_S):
+        await closed.wait()
 
 
 async def test_the_date_of_the_handshake_is_recorded(nursery):
@@ -297,7 +286,7 @@ async def test_a_connection_that_breaks_during_the_tls_handshake_is_unreachable(
         return Reset()
 
     odd.dial, odd.tls = dial, ssl.create_default_context
-    with pytest.raises(Unreachable, match="no answer from https://chat: reading failed"):
+    with pytest.raises(Unreachable, match="no answer from https://chat: writing failed"):
         await open_and_close(opened(odd, "https://chat"))
 
 

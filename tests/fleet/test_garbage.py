@@ -15,9 +15,8 @@ import trio
 from msgspec import structs
 
 from canary.drivers import centrifugo, custom, stream, xmpp
-from canary.drivers.net.reactor import reactor_running
+from canary.drivers.live import LiveSession
 from canary.drivers.network import Sockets
-from canary.drivers.websocket import DatedConnection
 from canary.events import Attached
 from canary.fleet.client import Client
 from tests.drivers import xmppserver
@@ -65,20 +64,20 @@ def no_garbage_collection():
 
 
 @pytest.fixture
-def parts_of_websockets(monkeypatch):
-    """Weak references to the parts of each websocket that is opened."""
-    parts, init = [], DatedConnection.__init__
+def sessions(monkeypatch):
+    """A weak reference to each session that is opened."""
+    watched, init = [], LiveSession.__init__
 
-    def watch(websocket, nursery, link, protocol, **options):
-        init(websocket, nursery, link, protocol, **options)
-        parts.append([weakref.ref(part) for part in (websocket, protocol, link._socket)])
+    def watch(session, *arguments):
+        init(session, *arguments)
+        watched.append(weakref.ref(session))
 
-    monkeypatch.setattr(DatedConnection, "__init__", watch)
-    return parts
+    monkeypatch.setattr(LiveSession, "__init__", watch)
+    return watched
 
 
 async def require_freed(parts):
-    with trio.move_on_after(HANG_S):  # the reactor keeps a session until its next check is due
+    with trio.move_on_after(HANG_S):
         while any(part() for part in parts):  # noqa: ASYNC110 - no event reports this
             await trio.sleep(0.1)
     assert [part() for part in parts] == [None] * len(parts)
@@ -86,7 +85,7 @@ async def require_freed(parts):
 
 @pytest.mark.parametrize("ending", ["close frame", "end of stream", "reset"])
 @pytest.mark.parametrize("chat", CHATS)
-async def test_a_session_that_the_chat_ends_is_freed(chat, ending, parts_of_websockets, nursery):
+async def test_a_session_that_the_chat_ends_is_freed(chat, ending, sessions, nursery):
     package, shard, handler = CHATS[chat]
     connections = []
     told, facts = trio.open_memory_channel(100)
@@ -103,7 +102,6 @@ async def test_a_session_that_the_chat_ends_is_freed(chat, ending, parts_of_webs
     (listener,) = await nursery.start(partial(trio.serve_tcp, serve, 0, host="127.0.0.1"))
     canary = structs.replace(ONE, url=f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
     async with (
-        reactor_running(),
         package.open_driver(shard, "drill", 1.0, OnlyWebsockets()) as driver,
         trio.open_nursery() as running,
     ):
@@ -115,7 +113,7 @@ async def test_a_session_that_the_chat_ends_is_freed(chat, ending, parts_of_webs
             connections[0].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         await connections[0].aclose()
         await wait_attached()
-        await require_freed(parts_of_websockets[0])
+        await require_freed(sessions[:1])
         running.cancel_scope.cancel()
 
 
@@ -124,12 +122,12 @@ async def test_an_xmpp_session_over_tcp_is_freed(is_cut, nursery):
     """Its `trio.SSLStream` and its XML parser have cycles of their own, and wait for a collection."""
     server = xmppserver.TcpXmppServer(nursery)
     server.passwords[ONE.name] = accounts.PASSWORD
-    async with reactor_running(), xmpp.open_driver(accounts.SHARD, "drill", 1.0, server) as driver:
+    async with xmpp.open_driver(accounts.SHARD, "drill", 1.0, server) as driver:
         async with driver.attach(structs.replace(ONE, url="xmpp://127.0.0.1")) as session:
             connection = session._stream._websocket
             parts = [weakref.ref(part) for part in (session, connection)]
             if is_cut:
                 await server.connections[0].cut()
-                await connection._link_ended.wait()
+                await connection._has_ended.wait()
         del session, connection
         await require_freed(parts)

@@ -215,7 +215,7 @@ class CentrifugoConnection(LiveSession):
         """
         if reply.id in self._replies:
             self._replies[reply.id] = reply, arrival.at
-            self._news.wake()
+            self._news.unpark_all()
         return None if reply.push is None else self._handle_push(reply.push, arrival)
 
     def _handle_push(self, push: Push, arrival: Arrival) -> wire.Recognised | None:

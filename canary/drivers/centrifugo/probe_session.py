@@ -90,7 +90,7 @@ class CentrifugoProbeSession(CentrifugoConnection):
             if push.channel in self.needs:
                 raise SessionEnded(f"the chat cancelled the subscription: {push.unsubscribe.reason}")
             self.channels.discard(push.channel)
-            self._news.wake()
+            self._news.unpark_all()
         self._take_signals(push, arrival.at)
 
     def _take_signals(self, push: Push, at: float) -> None:

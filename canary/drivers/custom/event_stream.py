@@ -2,10 +2,11 @@
 
 import zlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, suppress
 
 import httpx
 import trio
+from trio.lowlevel import ParkingLot
 from websockets.exceptions import ConnectionClosed
 
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
@@ -13,18 +14,17 @@ from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
 from canary.drivers.codes import CLOSED, CodedError, code_of
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings.sse import EventReader
-from canary.drivers.custom.web.background import BackgroundTasks
 from canary.drivers.front_door import challenge_in
 from canary.drivers.logins import limit_in
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.http1 import AnswerReader, Head, request_bytes
-from canary.drivers.net.reactor import BROKEN, Link, Reactor, TlsLink, reactor_running
+from canary.drivers.net.background import BackgroundTasks
+from canary.drivers.net.http_connection import HttpConnection
+from canary.drivers.net.reuse import FOREIGN
+from canary.drivers.net.stream import BROKEN
 from canary.drivers.net.tracing import record_answer, stage, trace_headers
-from canary.drivers.net.transport import FOREIGN
-from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.network import Network, address_of, dial, headers_of, no_answer
 from canary.drivers.text import READ_CHARS_MAX
-from canary.drivers.websocket import HELLO_S, REDIRECTS, UNREAD_MAX, OnMessage, Refusal, raise_if_bug
+from canary.drivers.websocket import HELLO_S, REDIRECTS, UNREAD_MAX, OnMessage, Refusal
 from canary.events import ErrorCode
 
 CONTENT_TYPE = "text/event-stream"
@@ -67,50 +67,76 @@ Begin = Callable[["EventStream"], Awaitable[None]]
 @asynccontextmanager
 async def open_event_stream(begin: Begin) -> AsyncIterator["EventStream"]:
     """Yield a stream that has begun. Raises as `open_websocket`."""
-    async with reactor_running() as reactor:
-        with closing(EventStream(reactor, begin)) as stream:
-            await stream.begin()
-            yield stream
+    stream = EventStream(begin)
+    try:
+        await stream.begin()
+        yield stream
+    finally:
+        await stream.aclose()
 
 
-def _is_stream(head: Head) -> bool:
-    kind = head.by_name.get("content-type", "").partition(";")[0]
-    return head.status == 200 and kind.strip().lower() == CONTENT_TYPE
+def _is_stream(answer: httpx.Response) -> bool:
+    kind = answer.headers.get("content-type", "").partition(";")[0]
+    return answer.status_code == 200 and bool(kind.strip().lower() == CONTENT_TYPE)
 
 
-def _is_redirect(head: Head) -> bool:
-    return head.status in REDIRECTS and "location" in head.by_name
+class _UnpackedBody:
+    """Iterates over the parts of a body. Raises httpx.TransportError, ValueError and zlib.error."""
+
+    def __init__(self, answer: httpx.Response) -> None:
+        assert isinstance(answer.stream, httpx.AsyncByteStream)
+        self._parts = aiter(answer.stream)
+        is_packed = answer.headers.get("content-encoding", "").lower() == "gzip"
+        self._gzip = zlib.decompressobj(zlib.MAX_WBITS | 16) if is_packed else None
+
+    def __aiter__(self) -> "_UnpackedBody":
+        return self
+
+    async def __anext__(self) -> bytes:
+        if self._gzip is None:
+            return await anext(self._parts)
+        if self._gzip.eof:
+            raise StopAsyncIteration
+        part = self._gzip.decompress(await anext(self._parts), ANSWER_BYTES_MAX)
+        if self._gzip.unconsumed_tail:
+            raise ValueError(f"a part of the event stream expands to over {ANSWER_BYTES_MAX >> 20} MiB")
+        return part
 
 
-def _require_stream(head: Head, body: bytes, refusal: Refusal) -> None:
-    if head.status != 200:
-        error = refusal(head.status, body)
-        raise limit_in(head.status, head.by_name, str(error)) or error
-    if not _is_stream(head):
-        raise WrongProtocol(f"step `connect` got no `{CONTENT_TYPE}`; check `preset` and `connect.path`")
+async def _beginning_of(answer: httpx.Response) -> bytes:
+    """Return the beginning of the body of a refusal, as far as it can be read."""
+    body = b""
+    with suppress(httpx.TransportError, ValueError, zlib.error):
+        async for part in _UnpackedBody(answer):
+            if len(body := body + part) > READ_CHARS_MAX:
+                break
+    return body
 
 
 class EventStream:
     """Implements `canary.drivers.live.LiveConnection`, except that it sends nothing after its request."""
 
-    def __init__(self, reactor: Reactor, begin: Begin) -> None:
+    def __init__(self, begin: Begin) -> None:
         self.headers = httpx.Headers()
-        self.received_at = trio.current_time()
-        """When data last arrived, also a comment."""
         self.resume: Callable[[], Awaitable[None]] | None = None
         """Runs in place of the end if the chat ends a stream with ids in order. It must call `begin`."""
-        self._reactor = reactor
         self._begin = begin
-        self._tasks = BackgroundTasks(reactor)
-        self._link: Link | None = None
+        self._tasks = BackgroundTasks()
+        self._connection: HttpConnection | None = None
+        self._answer: httpx.Response | None = None
         self._events = EventReader()
-        self._is_streaming = False
-        """False before `begin` has returned, and while the stream is resumed."""
+        self._cut_checks = 0
         self._end: Exception | None = None
+        self._of_this_read: list[bytes] = []
         self._unread: list[tuple[bytes, Arrival]] = []
-        self._on_message: OnMessage = self._keep
-        self._changed = WaitingTasks()
-        self._on_end: Callable[[], None] = self._changed.wake
+        self._listeners: tuple[OnMessage, Callable[[], None]] | None = None
+        self._changed = ParkingLot()
+
+    @property
+    def received_at(self) -> float:
+        """When data last arrived, also a comment."""
+        assert self._connection is not None
+        return self._connection.stream.arrival.at
 
     @property
     def retry_s(self) -> float:
@@ -119,138 +145,107 @@ class EventStream:
     async def begin(self) -> None:
         """Request the stream, with the id of its last event. Raises AttachError and OwnFault."""
         await self._begin(self)
-        self._is_streaming = True
-        self._follow_answer()
+        self._tasks.start(self._follow_answer, self._end_with)
 
     async def request(
         self, network: Network, url: str, request: httpx.Request, refusal: Refusal
     ) -> httpx.Response | None:
         """Send a request to the server at `url`. Return its answer if that is a redirect and no stream."""
-        host, port = address_of(url)
-        link = self._reactor.link(await dial(network, url))
-        if url.startswith("https:"):
-            link = TlsLink(link, network.tls(), host)
-        self._read_from(link)
+        await self._close_connection()
+        dialled = await dial(network, url)
         try:
             with trio.fail_after(HELLO_S):
-                if isinstance(link, TlsLink):
-                    with stage("tls", host, port):
-                        await link.handshake()
-                with stage("handshake", host, port, "GET") as reached:
-                    request.headers.update(HEADERS)
-                    if not request.extensions.get(FOREIGN):
-                        request.headers.update({**trace_headers(), **headers_of(network)})
-                    head = await self._ask(link, request)
-                    reached.status = head.status
+                self._connection = await HttpConnection.over(dialled, request.url, network.tls)
+                with stage("handshake", *address_of(url), "GET") as reached:
+                    self._add_headers(request, network)
+                    self._answer = answer = await self._connection.ask(request)
+                    reached.note(answer)
+                    body = await _beginning_of(answer) if answer.is_error else b""
         except trio.TooSlowError:
             silence = f"{url} accepts connections, but began no event stream within {HELLO_S:g} s"
             causes = f"{BUFFERED}, or the server may hang, or send its headers only with the first event"
             raise Unreachable(f"{silence}; {causes}") from None
         except httpx.LocalProtocolError as error:
             raise InvalidRequest(str(error)) from None
-        except (*BROKEN, httpx.RemoteProtocolError) as error:
+        except (*BROKEN, httpx.TransportError) as error:
             raise no_answer(error, url, CHAT) from error
-        self.headers = httpx.Headers(head.headers)
+        self.headers, status = answer.headers, answer.status_code
         if not request.extensions.get(FOREIGN):
-            record_answer(head.status, self.headers, is_stream=head.status == 200)
-        if _is_redirect(head):
-            return httpx.Response(head.status, headers=self.headers, request=request)
-        if challenge := challenge_in(url, head.status, self.headers):
+            record_answer(status, self.headers, is_stream=status == 200)
+        if status in REDIRECTS and "location" in self.headers:
+            return httpx.Response(status, headers=self.headers, request=request)
+        if challenge := challenge_in(url, status, self.headers):
             raise challenge
-        _require_stream(head, self._other_body, refusal)
+        if status != 200:
+            refused = refusal(status, body)
+            raise limit_in(status, self.headers, str(refused)) or refused
+        if not _is_stream(answer):
+            raise WrongProtocol(f"step `connect` got no `{CONTENT_TYPE}`; check `preset` and `connect.path`")
         return None
 
-    def _read_from(self, link: Link) -> None:
-        self._close_link()
-        self._link = link
-        self._answer = AnswerReader()
-        self._answer_end: Exception | None = None
-        self._is_complete = False
-        """Whether the chat has ended the answer in order."""
-        self._gzip = zlib.decompressobj(zlib.MAX_WBITS | 16)
-        self._other_body = b""
-        """The beginning of an answer that is no stream."""
-        self._events = EventReader(self._events.last_id, self._events.retry_s)
-        self._cut_checks = 0
-        link.receive = self._receive
-
-    async def _ask(self, link: Link, request: httpx.Request) -> Head:
-        """Return the head of the answer. Of a refusal, wait for the beginning of the body too."""
+    def _add_headers(self, request: httpx.Request, network: Network) -> None:
+        request.headers.update(HEADERS)
+        if not request.extensions.get(FOREIGN):
+            request.headers.update({**trace_headers(), **headers_of(network)})
         if last_id := self._events.last_id.strip():
             request.headers.update({b"Last-Event-ID": last_id})
-        link.write(request_bytes(request, b""))
-        answer = self._answer
-        while self._answer_end is None and (answer.head is None or answer.head.status >= 400):
-            await self._changed.wait()
-        if answer.head is None:
-            assert self._answer_end is not None
-            raise link.failure or self._answer_end
-        return answer.head
 
-    def _receive(self, data: bytes, arrival: Arrival) -> None:
-        answer, events = self._answer, list[bytes]()
-        self.received_at = arrival.at
+    async def _follow_answer(self) -> None:
+        """Pass on the events of the answer, and then resume the stream. Raises its end."""
         try:
-            answer.feed(data)
-            if answer.head is not None and (part := self._take_body(answer.head)):
-                if self._is_streaming or _is_stream(answer.head):
-                    events.extend(self._events.feed(part))
-                else:
-                    self._other_body += part
-                if not self._events.is_within_event:
-                    self._cut_checks = 0
-            if answer.is_complete or self._gzip.eof or len(self._other_body) > READ_CHARS_MAX:
-                self._answer_end, self._is_complete = StreamClosed(ENDED), True
-        except httpx.RemoteProtocolError as error:
-            self._answer_end = error
+            await self._read_events()
+        except httpx.TransportError:
+            raise StreamClosed("the connection broke") from None
         except (ValueError, zlib.error) as error:
-            self._answer_end = StreamClosed(str(error), violation=True)
-        for number, event in enumerate(events, 1):
-            self._on_message(event, arrival if number == len(events) else arrival.coalesced())
-        if self._answer_end is not None:
-            self._close_link()
-            self._follow_answer()
-        if not self._is_streaming:
-            self._changed.wake()
+            raise StreamClosed(str(error), violation=True) from None
+        if self.resume is None or not self._events.last_id:
+            raise StreamClosed(ENDED, is_orderly=True)
+        await self.resume()
 
-    def _follow_answer(self) -> None:
-        """Resume or end the stream if its answer has ended."""
-        if self._is_streaming and self._answer_end is not None:
-            self._is_streaming = False
-            assert self._link is not None
-            is_orderly = self._is_complete and not self._link.failure
-            if is_orderly and self.resume and self._events.last_id:
-                self._tasks.start(self.resume, self._end_with)
-            elif is_orderly:
-                self._end_with(StreamClosed(ENDED, is_orderly=True))
-            elif isinstance(self._answer_end, StreamClosed):
-                self._end_with(self._answer_end)
+    async def _read_events(self) -> None:
+        assert self._connection is not None
+        assert self._answer is not None
+        stream, answer = self._connection.stream, self._answer
+        self._events, self._cut_checks = EventReader(self._events.last_id, self._events.retry_s), 0
+        stream.on_drained = self._pass_on
+        try:
+            async for part in _UnpackedBody(answer):
+                stream.measured.is_session = self._listeners is not None
+                if part:
+                    self._of_this_read += self._events.feed(part)
+                    if not self._events.is_within_event:
+                        self._cut_checks = 0
+                while len(self._unread) >= UNREAD_MAX:
+                    await self._changed.park()
+        finally:
+            stream.on_drained = None
+            self._pass_on()
+            await self._close_connection()
+
+    def _pass_on(self) -> None:
+        """Pass on the events of one read. All but the last may have arrived earlier."""
+        assert self._connection is not None
+        events, self._of_this_read, last = self._of_this_read, [], self._connection.stream.arrival
+        for number, event in enumerate(events, 1):
+            arrival = last if number == len(events) else last.coalesced()
+            if self._listeners is None:
+                self._unread.append((event, arrival))
             else:
-                self._end_with(StreamClosed("the connection broke"))
+                self._listeners[0](event, arrival)
 
     def _end_with(self, error: Exception) -> None:
         self._end = self._end or error
         self._tasks.cancel()
-        self._close_link()
-        self._on_end()
+        if self._listeners is not None:
+            self._listeners[1]()
 
-    def _close_link(self) -> None:
-        if self._link is not None:
-            self._link.close()
-            self._answer.close()
-
-    def _take_body(self, head: Head) -> bytes:
-        """Remove what has arrived of the body, and return it decompressed.
-
-        Raises ValueError and zlib.error.
-        """
-        part = bytes(self._answer.body)
-        self._answer.body.clear()
-        if head.by_name.get("content-encoding", "").lower() == "gzip":
-            part = self._gzip.decompress(part, ANSWER_BYTES_MAX)
-            if self._gzip.unconsumed_tail:
-                raise ValueError(f"a part of the event stream expands to over {ANSWER_BYTES_MAX >> 20} MiB")
-        return part
+    async def _close_connection(self) -> None:
+        answer, self._answer = self._answer, None
+        with trio.CancelScope(shield=True):  # nothing here waits for the server
+            if self._connection is not None:
+                await self._connection.aclose()
+            if answer is not None:
+                await answer.aclose()
 
     def check_buffering(self) -> None:
         """Raise SessionEnded if a proxy passes on only full buffers. Call it at each check of the session.
@@ -264,11 +259,6 @@ class EventStream:
             raise SessionEnded(
                 f"the event stream keeps stopping in the middle of an event; {BUFFERED}", violation=True
             )
-
-    def _keep(self, event: bytes, arrival: Arrival) -> None:
-        self._unread.append((event, arrival))
-        if len(self._unread) >= UNREAD_MAX and self._link is not None:
-            self._link.pause()
 
     @property
     def is_open(self) -> bool:
@@ -284,13 +274,12 @@ class EventStream:
         return trio.current_time() if self.is_open else self.received_at
 
     def listen(self, on_message: OnMessage, on_end: Callable[[], None]) -> None:
-        self._on_message, self._on_end = on_message, on_end
+        self._listeners = on_message, on_end
         unread, self._unread = self._unread, []
         for event, arrival in unread:
             on_message(event, arrival)
-        if self.is_open and self._link is not None:
-            self._link.resume()
-        else:
+        self._changed.unpark_all()
+        if not self.is_open:
             on_end()
 
     def post(self, message: str | bytes) -> None:
@@ -303,13 +292,11 @@ class EventStream:
         """Do nothing."""
 
     async def ended(self) -> ConnectionClosed:
-        assert self._link is not None
         assert self._end is not None
-        raise_if_bug(self._link)
         return StreamClosed.after(self._end, f"{ENDED}, and it could not be resumed: ")
 
-    def close(self) -> None:
+    async def aclose(self) -> None:
         self._end_with(StreamClosed("canary closed the event stream"))
         # The session refers to this object, and garbage collection is rare in an agent.
-        self.resume = None
-        self._on_message, self._on_end = lambda event, arrival: None, self._changed.wake
+        self.resume = self._listeners = None
+        await self._close_connection()

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import httpx
 import trio
+from trio.lowlevel import ParkingLot
 
 from canary.drivers.calls import ANSWER_BYTES_MAX
 from canary.drivers.custom.description import DescribedReply, ReplyEvent
@@ -15,7 +16,6 @@ from canary.drivers.custom.framings.framing import from_json_or_text
 from canary.drivers.custom.framings.sse import EventReader
 from canary.drivers.custom.templates import Values, matches
 from canary.drivers.lenient_json import pick
-from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.probes import Chunk, ReplyEnd
 from canary.http.body import ZLIB_PACKINGS
 
@@ -36,7 +36,7 @@ class SessionReply:
         self._values: Values | None = None
         self._early: list[tuple[Any, float]] = []
         self._unread: deque[Chunk | ReplyEnd] = deque()
-        self._changed = WaitingTasks()
+        self._changed = ParkingLot()
         self._is_closed = False
 
     def begin(self, values: Values) -> None:
@@ -50,7 +50,7 @@ class SessionReply:
             return
         if self._values is not None:
             self._unread.extend(self._read(event, at))
-            self._changed.wake()
+            self._changed.unpark_all()
         elif len(self._early) < EARLY_MAX and any(self._fits(one, event) for one in self._described.patterns):
             self._early.append((event, at))
 
@@ -76,7 +76,7 @@ class SessionReply:
         return self._unread.popleft()
 
     async def _wait_for_events(self) -> None:
-        await self._changed.wait()
+        await self._changed.park()
 
     async def aclose(self) -> None:
         self._is_closed = True

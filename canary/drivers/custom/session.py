@@ -41,12 +41,18 @@ from canary.drivers.custom.templates import Values, fill, matches
 from canary.drivers.lenient_json import pick
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.frames import Binary
 from canary.drivers.node_names import last_node
 from canary.drivers.silence import SessionSilent
 from canary.drivers.tags import WORD, recognise_text
 from canary.drivers.text import clean_name, kind_and_size
-from canary.drivers.websocket import ASK_CHECKS, CHECK_EVERY_S, DatedConnection, chat_closed_with
+from canary.drivers.websocket import (
+    ASK_CHECKS,
+    CHECK_EVERY_S,
+    Binary,
+    DatedConnection,
+    MessageTooLarge,
+    chat_closed_with,
+)
 from canary.events import UNKNOWN, Canary, HeartbeatId
 
 MARK = "cnry0 "
@@ -151,6 +157,8 @@ class CustomSession(LiveSession):
             ending.is_orderly = error.is_orderly
             return ending
         ending = super()._ended(error)
+        if isinstance(ending, MessageTooLarge):
+            return ending
         # Libraries close with these codes by default, so they do not mean that clients must stay away.
         ending.is_orderly |= chat_closed_with(error, CloseCode.NORMAL_CLOSURE, CloseCode.NO_STATUS_RCVD)
         if error.rcvd is not None and names_rate_limit(str(ending)):
@@ -351,7 +359,7 @@ class CustomSession(LiveSession):
         # A message may name the node that has accepted it.
         if self._early is not None and not any(word in text_of(event) for word in (WORD, MARK)):
             connection.note_greeting(event)
-            self._news.wake()
+            self._news.unpark_all()
         if self._awaited and self._answers(self._requests(connection), event, arrival):
             return []
         if self._early is not None and len(self._early) < EARLY_MAX:
@@ -444,7 +452,7 @@ class CustomSession(LiveSession):
         """Pass an event to the request that it answers. Return False if it may be a delivery."""
         if (assigned := assign(event, requests)) is None:
             if any(one.may_be_refused for one in requests):
-                self._news.wake()
+                self._news.unpark_all()
             return any(one.is_returned_by(event) for one in requests)
         awaited, meaning = assigned
         self._answer(awaited, IncomingPart(meaning, event), arrival)
@@ -473,7 +481,7 @@ class CustomSession(LiveSession):
             awaited.answer, awaited.at = answer, arrival.at
             for connection in self.connections if awaited.echo else [awaited.connection]:
                 connection.heard = None
-            self._news.wake()
+            self._news.unpark_all()
 
     # --- signs of life --------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from canary.drivers.calls import RETURNS_REDIRECTS, T, decode_acknowledgement
 from canary.drivers.matrix.actions import MatrixRequest, switched_off
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.homeserver import Account
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.network import is_confidential
 from canary.drivers.node_names import answered_by
 

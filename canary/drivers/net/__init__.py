@@ -1,1 +1,1 @@
-"""Network code that the drivers share: sockets, frames, TLS, proxies and arrival times."""
+"""What lies below the libraries websockets and httpcore: arrival times, TLS files, proxies and names."""

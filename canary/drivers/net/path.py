@@ -1,11 +1,10 @@
 """Measures the network path to a shard, from the kernel's counters of the connections that are open anyway.
 
-`Sockets` opens each direct connection in `AddressMeter.dial`. The reactor then adds its socket to that
-meter, so a driver needs no code for this.
+`Sockets` opens each direct connection in `AddressMeter.dial`. `MeasuredStream` then adds its socket to
+that meter, so a driver needs no code for this.
 """
 
 import errno
-import socket
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from itertools import islice
@@ -16,7 +15,7 @@ from weakref import WeakKeyDictionary
 import trio
 
 from canary.drivers.net.pinning import pinned
-from canary.drivers.net.tcp_info import TcpState, tcp_state
+from canary.drivers.net.tcp_info import AnySocket, TcpState, tcp_state
 from canary.errors import innermost_errors
 from canary.events import AddressPath, PathState
 
@@ -32,7 +31,7 @@ IN_USE_S = 7.0
 NO_WAY = frozenset({errno.EHOSTUNREACH, errno.ENETUNREACH})
 
 METER_OF = WeakKeyDictionary[trio.SocketStream, "AddressMeter"]()
-"""The meter of each stream that the reactor has not taken yet."""
+"""The meter of each stream that no `MeasuredStream` has wrapped yet."""
 
 
 class AddressMeter:
@@ -42,9 +41,9 @@ class AddressMeter:
         self._name = name
         self.state = PathState.WORKING
         self.used_at = trio.current_time()
-        self.sockets: dict[socket.socket, TcpState] = {}
+        self.sockets: dict[AnySocket, TcpState] = {}
         """Each with its state when it last made progress. The next one to sample is first."""
-        self._stuck_since: dict[socket.socket, float] = {}
+        self._stuck_since: dict[AnySocket, float] = {}
         self._answered_at = self._failed_at = -inf
         """When a packet was last acknowledged, and when a connection was last given up for lack of that."""
         self._mute_since = inf
@@ -73,11 +72,11 @@ class AddressMeter:
             METER_OF[stream] = self
         return stream
 
-    def add(self, sock: socket.socket) -> None:
+    def add(self, sock: AnySocket) -> None:
         if (state := tcp_state(sock)) is not None:
             self.sockets[sock] = state
 
-    def remove(self, sock: socket.socket) -> None:
+    def remove(self, sock: AnySocket) -> None:
         """Count what a connection has done since its last sample. Call this before it is closed."""
         if sock in self.sockets:
             self._read(sock, trio.current_time())
@@ -96,7 +95,7 @@ class AddressMeter:
         else:
             self.state = PathState.STUCK if self._stuck_since else PathState.WORKING
 
-    def _read(self, sock: socket.socket, now: float) -> None:
+    def _read(self, sock: AnySocket, now: float) -> None:
         before = self.sockets[sock] = self.sockets.pop(sock)
         if (state := tcp_state(sock)) is None:
             return

@@ -58,7 +58,7 @@ class TcpState(NamedTuple):
         return (self.smoothed_round_trip_us if has_grown else self.shortest_round_trip_us) / 1e6
 
 
-def tcp_state(sock: socket.socket) -> TcpState | None:
+def tcp_state(sock: AnySocket) -> TcpState | None:
     """Return the state of a connection, or None if the kernel lacks one of the fields."""
     try:
         return TcpState._make(STATE.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, STATE.size)))

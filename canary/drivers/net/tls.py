@@ -108,12 +108,12 @@ class SystemTls(ssl.SSLContext):
 
 
 @contextmanager
-def offering(context: ssl.SSLContext, protocol: str) -> Iterator[None]:
-    """Offer `protocol` by ALPN in the connections that the block creates from the shared `context`.
+def offering(context: ssl.SSLContext, *protocols: str) -> Iterator[None]:
+    """Offer `protocols` by ALPN in the connections that the block creates from the shared `context`.
 
     The block must not wait, because other connections must offer another protocol, or none.
     """
-    context.set_alpn_protocols([protocol])
+    context.set_alpn_protocols(list(protocols))
     try:
         yield
     finally:

@@ -109,6 +109,10 @@ class Reached:
 
     address: str = ""
     status: int = 0
+    http_version: str = ""
+
+    def note(self, answer: httpx.Response) -> None:
+        self.status, self.http_version = answer.status_code, answer.http_version.removeprefix("HTTP/")
 
 
 def is_recording() -> bool:

@@ -29,7 +29,7 @@ from canary.drivers.codes import LOGIN, REFUSED_BY_CHAT, http_code
 from canary.drivers.lenient_json import read_json
 from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.logins.refusals import RefusingNodes
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.network import AGENT, Network
 from canary.drivers.node_names import named_build, named_node
 from canary.drivers.stream.pacing import Pacer

@@ -11,8 +11,8 @@ from canary.bounded import put_bounded
 from canary.config import Shard
 from canary.drivers import SendRefused, SendUnanswered
 from canary.drivers.calls import RETURNS_REDIRECTS, STREAM_TO, Calls
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.net.tls import warn_once
-from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import Network
 from canary.drivers.web.cors import (
     CROSS_ORIGIN,

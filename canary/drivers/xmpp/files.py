@@ -11,7 +11,7 @@ from canary.config import Shard
 from canary.config.table import is_url
 from canary.drivers import SendRefused, SendUnanswered
 from canary.drivers.calls import Calls
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.network import Network
 from canary.drivers.xmpp.accounts import CHAT
 from canary.drivers.xmpp.extensions import has_feature

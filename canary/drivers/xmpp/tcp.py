@@ -9,7 +9,8 @@ translates that. It contains no login and no heartbeats.
 import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
+from functools import partial
 from typing import Any, Protocol, runtime_checkable
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.sax.saxutils import quoteattr
@@ -19,14 +20,15 @@ from defusedxml.ElementTree import XMLParser
 from websockets.exceptions import ConnectionClosedError
 
 from canary.drivers import AttachError, Unreachable, WrongProtocol
-from canary.drivers.net.arrival import Arrival, ArrivalStream
-from canary.drivers.net.frames import SKIPPED_BYTES_MAX
-from canary.drivers.net.reactor import StreamLink, reactor_running
+from canary.drivers.calls import SKIPPED_BYTES_MAX
+from canary.drivers.net.arrival import Arrival
+from canary.drivers.net.background import BackgroundTasks
+from canary.drivers.net.outbox import Outbox
+from canary.drivers.net.stream import BROKEN, MeasuredStream
 from canary.drivers.net.tls import offering
-from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, dial, no_answer
 from canary.drivers.own_fault import own_fault
-from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, raise_if_bug
+from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S
 from canary.drivers.xmpp.splitter import Splitter
 from canary.drivers.xmpp.unreadable import UnreadableStanza
 from canary.drivers.xmpp.xmlstream import (
@@ -52,10 +54,6 @@ NAMES_MAX = 5000
 session with prosody or ejabberd has fewer than 200, but users can send any."""
 NAME_CHARS_MAX = 2**20
 """The same for the length of all these names together."""
-WRITE_S = 1.0
-"""A stanza is written when the socket has room, so writing it takes no time. Longer than this means that the
-connection is broken.
-"""
 
 
 @runtime_checkable
@@ -86,17 +84,16 @@ async def open_tcp(network: Network, url: str, domain: str) -> AsyncIterator["Tc
 
     Raises AttachError if there is no connection, and OwnFault if this machine is the cause.
     """
-    async with reactor_running() as reactor:
-        connection = TcpConnection(await dial(network, url, PORTS), network, url, domain, reactor.nursery)
-        try:
-            with _opening(url):
-                if url.startswith("xmpps:"):
-                    await connection.start_tls()
-                else:
-                    await connection.start_tls_if_offered()
-            yield connection
-        finally:
-            await connection.aclose()
+    connection = TcpConnection(await dial(network, url, PORTS), network, url, domain)
+    try:
+        with _opening(url):
+            if url.startswith("xmpps:"):
+                await connection.start_tls()
+            else:
+                await connection.start_tls_if_offered()
+        yield connection
+    finally:
+        await connection.aclose()
 
 
 @contextmanager
@@ -132,35 +129,28 @@ class TcpConnection:
     """A TCP connection over which XMPP elements are sent and received. Implements `XmlConnection`.
 
     Until the login is complete, `receive` reads the stream on demand, because TLS may start in the middle of
-    it. After `listen`, tasks in `nursery` read and write it.
+    it. After `listen`, a task reads it. Call `aclose` at the end.
     """
 
-    def __init__(
-        self,
-        stream: trio.abc.HalfCloseableStream,
-        network: Network,
-        url: str,
-        domain: str,
-        nursery: trio.Nursery | None = None,
-    ) -> None:
+    def __init__(self, stream: trio.abc.HalfCloseableStream, network: Network, url: str, domain: str) -> None:
         self.is_secure = False
         """True once the connection uses TLS with a valid certificate."""
         self._network = network
         self._url = url
         self._domain = domain
         self._socket = stream
-        self._below = ArrivalStream(stream)
+        self._below = MeasuredStream(stream)
         self._stream: trio.abc.Stream = self._below
         self._document = _Document()
         self._arrived: deque[tuple[bytes | Element, Arrival]] = deque()
-        self._writing = trio.Lock()
         self._is_announced = False
         """True if the answer to the next stream header has arrived already."""
         self._is_left = self._is_over = False
-        self._nursery = nursery
-        self._link: StreamLink | None = None
+        self._bug: Exception | None = None
+        self._has_ended: trio.Event | None = None
         """None until `listen` is called."""
-        self._link_ended = trio.Event()
+        self._tasks, self._outbox = BackgroundTasks(), Outbox()
+        self._tasks.start(self._send_elements, self._fail)
 
     @property
     def is_open(self) -> bool:
@@ -183,12 +173,7 @@ class TcpConnection:
         if isinstance(self._socket, TlsStarter):
             await self._socket.start_tls(tls, self._domain)
         else:
-            self._below = ArrivalStream(self._socket, tls=True)
-            self._stream = secure = trio.SSLStream(
-                self._below, tls, server_hostname=self._domain, https_compatible=True
-            )
-            with stage("tls", self._domain):
-                await secure.do_handshake()
+            self._stream = await self._below.start_tls(tls, self._domain, 0)
         self.is_secure = True
         self._arrived.clear()  # anyone on the way may have added it
 
@@ -254,31 +239,47 @@ class TcpConnection:
         def pass_on() -> None:
             while self._arrived:
                 on_message(*self._arrived.popleft())
-            if self._is_over:
-                link.close()
-                self._link_ended.set()
+
+        async def read() -> None:
+            try:
+                while not self._is_over:
+                    self._parse(bytes(await self._stream.receive_some()), self._below.arrival)
+                    pass_on()
+            except Exception as error:  # noqa: BLE001 - `ended` raises it if it is a bug
+                self._fail(error)
+            finally:
+                self._is_over = True
+                self._outbox.end_within(0)
+                has_ended.set()
                 on_end()
 
-        def receive(data: bytes, arrival: Arrival) -> None:
-            self._parse(data, arrival)
-            pass_on()
-
-        assert self._nursery is not None, "`open_tcp` passes one"
-        self._link = link = StreamLink(self._nursery, self._stream)
-        link.receive = receive
+        self._has_ended = has_ended = trio.Event()
+        self._below.is_session = True
         pass_on()
+        self._tasks.start(read, self._fail)
+
+    def _fail(self, error: Exception) -> None:
+        if not isinstance(error, BROKEN):
+            self._bug = error
+
+    async def _send_elements(self) -> None:
+        try:
+            await self._outbox.run()
+        finally:
+            await trio.aclose_forcefully(self._below)
+
+    async def _write(self, data: bytes) -> None:
+        with suppress(*BROKEN):  # the next read has the reason
+            await self._stream.send_all(data)
 
     def post(self, message: str | bytes) -> None:
-        """Send one XML element without waiting.
-
-        It is discarded if the connection has ended. Call `listen` first.
-        """
-        assert self._link is not None
+        """Send one XML element without waiting. It is discarded if the connection has ended."""
         if self.is_open:
-            self._link.write(message.encode() if isinstance(message, str) else message)
+            data = message.encode() if isinstance(message, str) else message
+            self._outbox.put(partial(self._write, data), len(data))
 
     def post_ping(self) -> None:
-        """Ask the server for an acknowledgement (XEP-0198). Call `listen` first."""
+        """Ask the server for an acknowledgement (XEP-0198)."""
         self.post(ASK)
 
     async def ended(self) -> ConnectionClosedError:
@@ -286,8 +287,8 @@ class TcpConnection:
 
         If a bug has ended it, that is raised.
         """
-        if self._link is not None:
-            raise_if_bug(self._link)
+        if self._bug is not None:
+            raise self._bug
         return ConnectionClosedError(None, None)
 
     async def send(self, message: str) -> None:
@@ -307,26 +308,10 @@ class TcpConnection:
             )
         elif message.startswith(f'<close xmlns="{FRAMING}"'):
             self._is_left, message = True, "</stream:stream>"
-        if self._link is None:
-            await self._write(message.encode())
-        elif self.is_open:
-            self.post(message)
-            await self._link.wait_written()
-        else:
+        if not self.is_open:
             raise await self.ended()
-
-    async def _write(self, data: bytes) -> None:
-        try:
-            async with self._writing:
-                await self._stream.wait_send_all_might_not_block()
-                # A part of an element would end the stream, so the caller's cancellation has to wait.
-                with trio.CancelScope(shield=True, deadline=trio.current_time() + WRITE_S) as writing:
-                    await self._stream.send_all(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
-            raise ConnectionClosedError(None, None) from error
-        if writing.cancelled_caught:
-            await trio.aclose_forcefully(self._below)  # whatever another task writes now would be invalid
-            raise ConnectionClosedError(None, None)
+        self.post(message)
+        await self._outbox.wait_sent()
 
     async def ping(self) -> None:
         """Ask the server for an acknowledgement (XEP-0198), without waiting for it.
@@ -345,13 +330,15 @@ class TcpConnection:
         try:
             if self._is_left:
                 with trio.move_on_after(CLOSE_WITHIN_S, shield=True):
-                    if self._link is not None:
-                        await self._link_ended.wait()
-                    while self._link is None and await self._stream.receive_some():
+                    if self._has_ended is not None:
+                        await self._has_ended.wait()
+                    while self._has_ended is None and await self._stream.receive_some():
                         pass
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass
         finally:
+            self._is_over = True
+            self._tasks.cancel()
             await trio.aclose_forcefully(self._below)
 
 

@@ -434,7 +434,7 @@ class XmlStream(LiveSession):
 
         def keep(stanza: Element, arrival: Arrival) -> None:
             stanzas.append((stanza, arrival))
-            self._news.wake()
+            self._news.unpark_all()
 
         self.listen(keep)
         try:
@@ -574,7 +574,7 @@ class XmlStream(LiveSession):
         if name not in self._answers or self._answers[name] is not None:
             return False
         self._answers[name] = frame
-        self._news.wake()
+        self._news.unpark_all()
         return True
 
     def _handle_acknowledgement(self, counted: int, at: float) -> None:
@@ -585,7 +585,7 @@ class XmlStream(LiveSession):
         self._asks = 0
         while self._unacked and self._unacked[0][0] <= self._acked:
             self._unacked.popleft()[1].append(at)
-            self._news.wake()
+            self._news.unpark_all()
 
     def _check(self) -> None:
         if self._is_quiet:

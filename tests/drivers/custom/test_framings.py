@@ -14,7 +14,7 @@ from canary.drivers.custom.framings.names import usual_toml
 from canary.drivers.custom.framings.socketio import SocketIo
 from canary.drivers.custom.framings.sse import EventReader
 from canary.drivers.custom.framings.stomp import Stomp
-from canary.drivers.net.frames import Binary
+from canary.drivers.websocket import Binary
 from tests.support.stranger import ODD_VALUES
 
 RECORDED = {

@@ -13,7 +13,7 @@ from canary.config import ConfigError
 from canary.drivers import AttachError, SendRefused, SendUnanswered, SessionEnded
 from canary.drivers.custom.guide.browser_keys import try_browser_keys
 from canary.drivers.custom.web.polling import PACKETS_MAX, body_of, open_polling, packets_in
-from canary.drivers.websocket import DEFLATE
+from canary.drivers.websocket import DEFLATE, MessageTooLarge
 from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.chats import (
     ONE,
@@ -181,7 +181,7 @@ async def test_a_compressed_message_is_inflated_only_up_to_the_limit(odd, autoju
         await driver.send(ONE, heartbeat := beat(ONE))
         assert await received(session) == [(heartbeat.id, True)]
         server.clients[0].send("a" * (9 << 20))
-        with pytest.raises(SessionEnded, match="we closed with 1009"):
+        with pytest.raises(MessageTooLarge):
             await received(session, 5)
 
 

@@ -15,7 +15,7 @@ from canary.drivers import SenderRefused, SendRefused, SendUnanswered, probes
 from canary.drivers.matrix import open_driver
 from canary.drivers.matrix.hooks import PUSH_PATH, SECRET, read_push
 from canary.drivers.matrix.signals import redaction_key
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.probes import FIELD, FunctionOff, HookRequest, Notice
 from canary.functions import FUNCTIONS
 from tests.drivers.conftest import CANARIES, FLEET

@@ -9,13 +9,12 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 import trio
 from trio.testing import lockstep_stream_pair, memory_stream_pair
-from websockets.client import ClientProtocol
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
-from websockets.uri import parse_uri
 
 from canary.drivers import AttachError
-from canary.drivers.net.arrival import SO_TIMESTAMPNS, TIMESPEC, ArrivalStream, Now, date
+from canary.drivers.net.arrival import SO_TIMESTAMPNS, TIMESPEC, Dating, Now, date
+from canary.drivers.net.stream import MeasuredStream, _TlsRecordCounter
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import DatedConnection, open_websocket
 from canary.events import Stamp
@@ -66,7 +65,7 @@ def test_without_a_valid_timestamp_the_time_of_the_read_is_used(other):
 async def test_the_arrival_time_does_not_depend_on_when_the_program_reads():
     far, near = await loopback()
     with far:
-        async with ArrivalStream(near) as stream:
+        async with MeasuredStream(near) as stream:
             before = trio.current_time()
             far.sendall(b"heartbeat")
             after = trio.current_time()
@@ -80,7 +79,7 @@ async def test_the_arrival_time_does_not_depend_on_when_the_program_reads():
 async def test_the_timestamp_is_not_used_if_the_wall_clock_was_set_since_the_last_read(monkeypatch, step_s):
     far, near = await loopback()
     with far:
-        async with ArrivalStream(near) as stream:
+        async with MeasuredStream(near) as stream:
             far.sendall(b"1")
             await stream.receive_some()
             assert stream.arrival.stamp is Stamp.KERNEL
@@ -94,21 +93,20 @@ async def test_the_timestamp_is_not_used_if_the_wall_clock_was_set_since_the_las
 
 
 async def test_a_wall_clock_that_is_slewed_between_reads_keeps_the_timestamps():
-    near, _ = memory_stream_pair()
-    stream = ArrivalStream(near)
-    stream.arrival_of([], Now(NOW_AT, NOW_NS))
+    dating = Dating()
+    dating.arrival_of([], Now(NOW_AT, NOW_NS))
     for read in range(1, 5):
-        arrival = stream.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(read * 1.03e9)))
+        arrival = dating.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(read * 1.03e9)))
         assert arrival.stamp is Stamp.KERNEL
     for read, after_ns in ((5, 5.18e9), (6, 6.12e9)):  # set by 60 ms, and then back
-        arrival = stream.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(after_ns)))
+        arrival = dating.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(after_ns)))
         assert (arrival.at, arrival.stamp) == (NOW_AT + read, Stamp.USER)
 
 
 async def test_each_read_has_its_own_number():
     far, near = await loopback()
     with far:
-        async with ArrivalStream(near) as stream:
+        async with MeasuredStream(near) as stream:
             far.sendall(b"12")
             assert await stream.receive_some(1) == b"1"
             first = stream.arrival
@@ -118,7 +116,7 @@ async def test_each_read_has_its_own_number():
 
 async def test_a_stream_in_memory_gets_the_time_of_the_read():
     near, far = memory_stream_pair()
-    stream = ArrivalStream(near)
+    stream = MeasuredStream(near)
     await far.send_all(b"x")
     before = trio.current_time()
     assert await stream.receive_some() == b"x"
@@ -130,7 +128,7 @@ async def test_a_reset_and_a_close_raise_the_errors_of_a_trio_stream():
     far, near = await loopback()
     far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     far.close()
-    stream = ArrivalStream(near)
+    stream = MeasuredStream(near)
     with pytest.raises(trio.BrokenResourceError):
         await stream.receive_some()
     await stream.aclose()
@@ -138,20 +136,19 @@ async def test_a_reset_and_a_close_raise_the_errors_of_a_trio_stream():
         await stream.receive_some()
 
 
-async def test_data_and_end_of_file_pass_in_both_directions():
+async def test_data_passes_in_both_directions_until_the_end():
     far, near = await loopback()
     with far:
-        async with ArrivalStream(near) as stream:
+        async with MeasuredStream(near) as stream:
             await stream.send_all(b"ping")
-            await stream.send_eof()
-            assert (far.recv(16), far.recv(16)) == (b"ping", b"")
+            assert far.recv(16) == b"ping"
             far.shutdown(socket.SHUT_WR)
             assert await stream.receive_some() == b""
 
 
 async def test_a_sender_can_wait_until_the_other_side_reads(autojump_clock, nursery):
     near, far = lockstep_stream_pair()
-    stream = ArrivalStream(near)
+    stream = MeasuredStream(near)
     with trio.move_on_after(60) as waiting:
         await stream.wait_send_all_might_not_block()
     assert waiting.cancelled_caught
@@ -175,7 +172,8 @@ async def test_a_read_that_completes_several_tls_records_is_coalesced(reads, sta
     record = b"\x17\x03\x03\x00\x02ab"
     far, near = await loopback()
     with far:
-        async with ArrivalStream(near, tls=True) as stream:
+        async with MeasuredStream(near) as stream:
+            stream._records = _TlsRecordCounter()
             far.sendall(record * 2)
             seen = []
             for size in reads:
@@ -248,21 +246,7 @@ async def test_a_message_has_the_kernels_arrival_time(nursery, settings):
     nursery.cancel_scope.cancel()
 
 
-async def test_a_websocket_over_a_tls_stream_of_trio_has_the_kernels_arrival_time(nursery):
-    """As in programs that open the connection themselves."""
-    server, client = tls_pair()
-    port = await websocket_server(nursery, [[b"one"]], server)
-    below = ArrivalStream(await trio.open_tcp_stream("127.0.0.1", port), tls=True)
-    secure = trio.SSLStream(below, client, server_hostname="127.0.0.1", https_compatible=True)
-    websocket = DatedConnection(nursery, secure, ClientProtocol(parse_uri("wss://127.0.0.1/")))
-    await websocket.handshake()
-    await websocket.send("next")
-    data, arrival = await websocket.receive()
-    assert (data, arrival.stamp) == (b"one", Stamp.KERNEL)
-    nursery.cancel_scope.cancel()
-
-
-async def test_all_frames_of_a_read_but_the_last_are_coalesced(nursery, settings):
+async def test_messages_that_are_read_together_are_coalesced(nursery, settings):
     server, client = settings
     port = await websocket_server(nursery, [[b"one", b"two", b"three"], [b"four"]], server)
     async with dated(port, client) as websocket:
@@ -272,5 +256,5 @@ async def test_all_frames_of_a_read_but_the_last_are_coalesced(nursery, settings
         last = await websocket.receive()
     assert [data for data, _ in (*first, last)] == [b"one", b"two", b"three", b"four"]
     stamps = [arrival.stamp for _, arrival in (*first, last)]
-    assert stamps == [Stamp.COALESCED, Stamp.COALESCED, Stamp.KERNEL, Stamp.KERNEL]
+    assert stamps == [Stamp.COALESCED] * 3 + [Stamp.KERNEL]
     nursery.cancel_scope.cancel()

@@ -10,8 +10,7 @@ from contextlib import contextmanager
 import pytest
 import trio
 
-from canary.drivers.net.arrival import ArrivalStream
-from canary.drivers.net.reactor import reactor_running
+from canary.drivers.net.stream import MeasuredStream
 from tests.drivers.net.loopback import loopback
 from tests.support.proving import HANG_S
 
@@ -55,17 +54,12 @@ def send_with_a_loss(far, near):
 
 
 @pytest.mark.parametrize("busy_s", [0.0, 0.3], ids=["idle", "busy"])
-@pytest.mark.parametrize("wrap", [lambda stream: stream, ArrivalStream], ids=["socket", "stream"])
-async def test_data_behind_a_resent_packet_arrives_when_it_becomes_readable(wrap, busy_s):
+async def test_data_behind_a_resent_packet_arrives_when_it_becomes_readable(busy_s):
     far, near = await loopback()
-    reads, read = trio.open_memory_channel(2)
     with far, near.socket.dup() as watched:
-        async with reactor_running() as reactor:
-            link = reactor.link(wrap(near))
-            link.receive = lambda data, arrival: reads.send_nowait((data, arrival))
+        async with MeasuredStream(near) as stream:
             unreadable_at, readable_at = send_with_a_loss(far, watched)
             time.sleep(busy_s)  # noqa: ASYNC251 - this stall must not appear in the arrival time
-            data, arrival = await read.receive()
-            link.close()
+            data, arrival = await stream.receive_some(), stream.arrival
     assert data == LONG + SHORT
     assert unreadable_at - TOLERANCE_S <= arrival.at <= readable_at + 0.2  # well below the stall

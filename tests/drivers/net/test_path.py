@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from canary.drivers.net.path import MUTE_S, AddressMeter
-from canary.drivers.net.reactor import reactor_running
+from canary.drivers.net.stream import MeasuredStream
 from canary.events import PathState
 from tests.support.long_path import NODES, long_path
 
@@ -17,20 +17,17 @@ pytestmark = pytest.mark.slow
 
 @asynccontextmanager
 async def connected(path, meter, server):
-    async with reactor_running() as reactor:
-        with path.far_end():
-            link = reactor.link(await meter.dial(partial(trio.open_tcp_stream, *server.getsockname())))
-        try:
-            yield link
-        finally:
-            link.close()
+    with path.far_end():
+        dialled = await meter.dial(partial(trio.open_tcp_stream, *server.getsockname()))
+    async with MeasuredStream(dialled) as link:
+        yield link
 
 
 async def send_until(state, meter, *links):
     with trio.fail_after(20 * MUTE_S):
         while meter.state is not state:
             for link in links:
-                link.write(b"ping")
+                await link.send_all(b"ping")
             await trio.sleep(0.1)
             meter.sample(trio.current_time())
 

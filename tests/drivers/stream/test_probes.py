@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from canary.drivers import SenderRefused, SendRefused, probes
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.probes import FunctionOff, HookRequest, Notice, Signal
 from canary.drivers.stream import open_driver
 from canary.drivers.stream.signals import MATCHERS, WEBHOOK_BYTES_MAX, event_in, signals_in

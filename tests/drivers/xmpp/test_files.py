@@ -8,7 +8,7 @@ import pytest
 
 from canary.drivers import SendRefused, SendUnanswered
 from canary.drivers.calls import ANSWER_BYTES_MAX
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.xmpp.extensions import DISCOVERY
 from canary.drivers.xmpp.files import UPLOAD, Files
 

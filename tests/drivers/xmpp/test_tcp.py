@@ -176,26 +176,15 @@ async def test_a_connection_that_could_not_be_secured_is_closed(server, autojump
             pass
 
 
-async def test_a_server_that_stops_reading_within_a_stanza_breaks_the_connection(nursery, autojump_clock):
-    """What another task wrote next would be a part of that stanza."""
+async def test_a_stanza_stays_whole_if_its_sender_is_cancelled_within_it(nursery, autojump_clock):
     near, far = lockstep_stream_pair()
     connection = TcpConnection(near, Sockets(), "xmpp://127.0.0.1", "chat.test")
     nursery.start_soon(far.receive_some, 1)
-    began_at = trio.current_time()
-    for _ in range(2):
-        with pytest.raises(ConnectionClosedError):
-            await connection.send("<presence/>")
-    assert trio.current_time() - began_at == pytest.approx(1.0)
-
-
-async def test_a_stanza_can_be_cancelled_while_the_server_does_not_read(nursery, autojump_clock):
-    near, far = lockstep_stream_pair()
-    connection = TcpConnection(near, Sockets(), "xmpp://127.0.0.1", "chat.test")
     with trio.move_on_after(60) as waiting:
         await connection.send("<presence/>")
     assert waiting.cancelled_caught
-    nursery.start_soon(far.receive_some)
-    await connection.send("<presence/>")
+    nursery.start_soon(connection.send, "<message/>")
+    assert [await far.receive_some() for _ in range(2)] == [b"presence/>", b"<message/>"]
 
 
 async def test_a_connection_that_was_closed_here_has_ended(autojump_clock):

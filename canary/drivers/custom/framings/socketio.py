@@ -24,7 +24,7 @@ from canary.drivers.custom.framings.framing import (
 )
 from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, ROOM, TEXT, Name
 from canary.drivers.lenient_json import read_json
-from canary.drivers.net.frames import Binary
+from canary.drivers.websocket import Binary
 
 PACKET = re.compile(rb"4([0-6])(?:([0-9]{1,9})-)?(?:(/[^,]*),?)?([0-9]{0,18})(.*)", re.DOTALL)
 """Type, number of attachments, namespace, number of the answer, and JSON."""

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar, NamedTuple
 
-from canary.drivers.calls import ANSWER_BYTES_MAX
+from canary.drivers.calls import ANSWER_BYTES_MAX, SKIPPED_BYTES_MAX
 from canary.drivers.custom.framings.framing import (
     LOGIN,
     Framing,
@@ -20,7 +20,6 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import TEXT, Name
-from canary.drivers.net.frames import SKIPPED_BYTES_MAX
 
 HEART_BEAT_MS = 2000
 """How often the server is asked to send a sign of life."""

@@ -72,8 +72,7 @@ async def _has_chosen(framing: Framing, websocket: DatedConnection, url: str, ne
     A server that accepts just any does not count.
     """
     if framing.subprotocol:
-        headers = websocket.response.headers if websocket.response else {}
-        return headers.get("Sec-WebSocket-Protocol") == framing.subprotocol
+        return websocket.headers.get_list("Sec-WebSocket-Protocol") == [framing.subprotocol]
     try:
         async with _open(url, f"/{UNKNOWN_WORD}", [], network):
             return False

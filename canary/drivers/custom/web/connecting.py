@@ -25,7 +25,7 @@ from canary.drivers.custom.steps.transports import (
 from canary.drivers.custom.templates import Values, fill_text, fill_texts, fill_url
 from canary.drivers.custom.web.polling import COOKIE_WITHHELD, Polling, open_polling
 from canary.drivers.net.identity import IDENTITY
-from canary.drivers.net.transport import FOREIGN
+from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.network import Network
 from canary.drivers.web.calls import is_unavailable
 from canary.drivers.web.cors import CrossOrigin, origin_of

@@ -16,6 +16,7 @@ from urllib.parse import quote
 import httpx
 import msgspec
 import trio
+from trio.lowlevel import ParkingLot
 from websockets.exceptions import ConnectionClosed
 
 from canary.drivers import AttachError, WrongProtocol
@@ -23,13 +24,10 @@ from canary.drivers.calls import JUNK, waiting_up_to
 from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.custom.event_stream import StreamClosed
 from canary.drivers.custom.framings.socketio import ENGINE_CLOSE, ENGINE_NOOP, ENGINE_OPEN
-from canary.drivers.custom.web.background import BackgroundTasks
 from canary.drivers.logins import limit_in
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.frames import Binary
-from canary.drivers.net.reactor import reactor_running
-from canary.drivers.net.waiting import WaitingTasks
-from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, DatedConnection, OnMessage, Refusal
+from canary.drivers.net.background import BackgroundTasks
+from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, Binary, DatedConnection, OnMessage, Refusal
 from canary.events import Stamp
 
 SEPARATOR = b"\x1e"
@@ -107,21 +105,20 @@ async def open_polling(
     call: Call, refusal: Refusal, open_websocket: OpenWebsocket | None
 ) -> AsyncIterator["Polling"]:
     """Yield a new session of Engine.IO, which can upgrade if there is `open_websocket`. Raises as `call`."""
-    async with reactor_running() as reactor:
-        answer = await call("GET", _query(), b"")
-        if not answer.is_success:
-            error = refusal(answer.status_code, answer.content)
-            raise limit_in(answer.status_code, answer.headers, str(error)) or error
-        try:
-            polling = Polling(answer, call, open_websocket, BackgroundTasks(reactor))
-        except JUNK:
-            raise WrongProtocol(
-                "step `connect` got no greeting of Socket.IO's polling; check `preset` and `connect.path`"
-            ) from None
-        try:
-            yield polling
-        finally:
-            await polling.aclose()
+    answer = await call("GET", _query(), b"")
+    if not answer.is_success:
+        error = refusal(answer.status_code, answer.content)
+        raise limit_in(answer.status_code, answer.headers, str(error)) or error
+    try:
+        polling = Polling(answer, call, open_websocket)
+    except JUNK:
+        raise WrongProtocol(
+            "step `connect` got no greeting of Socket.IO's polling; check `preset` and `connect.path`"
+        ) from None
+    try:
+        yield polling
+    finally:
+        await polling.aclose()
 
 
 def _query() -> str:
@@ -132,9 +129,7 @@ def _query() -> str:
 class Polling:
     """Implements `canary.drivers.live.LiveConnection`. Raises ValueError unless `answer` has a greeting."""
 
-    def __init__(
-        self, answer: httpx.Response, call: Call, open_websocket: OpenWebsocket | None, tasks: BackgroundTasks
-    ) -> None:
+    def __init__(self, answer: httpx.Response, call: Call, open_websocket: OpenWebsocket | None) -> None:
         self.headers = answer.headers
         self._has_lengths = not answer.content.startswith(ENGINE_OPEN)
         self._first_packets = packets_in(answer.content, self._has_lengths)
@@ -145,12 +140,12 @@ class Polling:
         self._post_bytes_max = greeting.max_payload
         self._call = call
         self._open_websocket = open_websocket if "websocket" in greeting.upgrades else None
-        self._tasks = tasks
+        self._tasks = BackgroundTasks()
         self._received_at = trio.current_time()
         self._unsent: list[bytes] = []
         self._is_polling = self._is_posting = self._is_upgrading = False
         self._end: Exception | None = None
-        self._changed = WaitingTasks()
+        self._changed = ParkingLot()
         self._listeners: tuple[OnMessage, Callable[[], None]] | None = None
 
     @property
@@ -194,7 +189,7 @@ class Polling:
             self._is_upgrading = True
             with trio.move_on_after(HELLO_S) as waiting:
                 while self.is_open and (self._is_polling or self._is_posting):
-                    await self._changed.wait()
+                    await self._changed.park()
             if waiting.cancelled_caught:
                 raise AttachError(
                     f"Socket.IO's upgrade to a websocket took more than {HELLO_S:g} s", code=TIMEOUT
@@ -228,7 +223,7 @@ class Polling:
             with trio.move_on_after(CLOSE_WITHIN_S, shield=True):
                 self.post(ENGINE_CLOSE)
                 while self.is_open and self._is_posting:
-                    await self._changed.wait()
+                    await self._changed.park()
         self._end_with(StreamClosed("canary closed the connection"))
 
     async def _keep_polling(self) -> None:
@@ -242,7 +237,7 @@ class Polling:
             if not packets and not self._is_upgrading:
                 await trio.sleep(EMPTY_PAUSE_S)
         self._is_polling = False
-        self._changed.wake()
+        self._changed.unpark_all()
 
     async def _post_unsent(self) -> None:
         while self._unsent and not self._is_upgrading:
@@ -250,7 +245,7 @@ class Polling:
             packets, self._unsent = self._unsent[:count], self._unsent[count:]
             await self._request("POST", body_of(packets, self._has_lengths))
         self._is_posting = False
-        self._changed.wake()
+        self._changed.unpark_all()
 
     async def _request(self, method: str, body: bytes) -> bytes:
         with waiting_up_to(self._poll_s):
@@ -275,7 +270,7 @@ class Polling:
     def _end_with(self, error: Exception) -> None:
         self._end = self._end or error
         self._tasks.cancel()
-        self._changed.wake()
+        self._changed.unpark_all()
         if self._listeners is not None:
             _, on_end = self._listeners
             on_end()

@@ -1,4 +1,4 @@
-"""HTTP calls over connections that the test opens."""
+"""Which connection carries an HTTP call, over connections that the test opens."""
 
 import re
 import ssl
@@ -12,7 +12,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from canary.drivers.net.dates import ServerDates
-from canary.drivers.net.transport import REPEATABLE, DialledTransport
+from canary.drivers.net.reuse import REPEATABLE, DialledTransport
 from tests.drivers.https_server import HttpsServer, tls_pair
 from tests.support.proving import HANG_S
 

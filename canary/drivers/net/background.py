@@ -1,27 +1,25 @@
-"""Runs the tasks of a connection that makes HTTP requests while it is open."""
+"""Runs the tasks of an open connection."""
 
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 
 import trio
 
-from canary.drivers.net.reactor import Reactor
-
 
 class BackgroundTasks:
-    """Tasks in the reactor's nursery, because one task may open a session and another one close it.
+    """Tasks outside any nursery, because one task may open a connection and another one close it.
 
-    They have the context of the task that creates this object, and so its pin to a node.
+    They have the context of the task that creates this object, and so its pin to a node. The owner must end
+    them when it closes the connection.
     """
 
-    __slots__ = ("_context", "_reactor", "_scopes")
+    __slots__ = ("_context", "_scopes")
 
-    def __init__(self, reactor: Reactor) -> None:
-        self._reactor = reactor
+    def __init__(self) -> None:
         self._context = copy_context()
         self._scopes: list[trio.CancelScope] = []
 
-    def start(self, work: Callable[[], Awaitable[None]], on_error: Callable[[Exception], None]) -> None:
+    def start(self, work: Callable[[], Awaitable[object]], on_error: Callable[[Exception], None]) -> None:
         """Run `work` until it returns or `cancel` is called. `on_error` gets what it raises."""
         scope = trio.CancelScope()
 
@@ -35,7 +33,7 @@ class BackgroundTasks:
                 self._scopes.remove(scope)
 
         self._scopes.append(scope)
-        self._context.run(self._reactor.nursery.start_soon, run)
+        trio.lowlevel.spawn_system_task(run, context=self._context.copy())
 
     def cancel(self) -> None:
         for scope in self._scopes:
