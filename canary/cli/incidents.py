@@ -19,7 +19,9 @@ from canary.cli.options import journals_option, json_option, parse_duration
 )
 @click.option("--open", "open_only", is_flag=True, help="List only unresolved incidents.")
 @click.option(
-    "--details", is_flag=True, help="Add the statistics: all explanations, failure rates and what was stored."
+    "--details",
+    is_flag=True,
+    help="Add the statistics, why the place is named, and why the incident has ended.",
 )
 @click.option("--markdown", is_flag=True, help="Print a draft post-mortem of the incident ID in Markdown.")
 @journals_option

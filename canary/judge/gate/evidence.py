@@ -116,6 +116,13 @@ class LossTest:
             self.missed += 1
         self.receivers += receivers
 
+    def turn_to_missed(self, receivers: int) -> None:
+        """Count a message as missed that was added as clean, such as one whose duplicate came later."""
+        without = [bet / (1 - q) for bet, q in zip(self._bets, LOSSES, strict=True)]
+        self._bets = _bet(without, self._surprise(receivers, missed=True))
+        self._log_evidence_for += self._missed_weight - self._clean_weight
+        self.missed += 1
+
     def evidence(self, open_: "OpenResults") -> float:
         """Return the evidence of loss, which is 1 at the start. Open messages count as in `rate`."""
         bets = self._bets

@@ -8,9 +8,10 @@ begins at 1, and a healthy build reaches N with a chance of at most 1 in N. `BOU
 from math import exp, log
 
 from canary.config import Heartbeats
+from canary.events import Flag
 from canary.judge.gate.decision import Conclusion, Reason
 from canary.judge.gate.evidence import BASELINE_DOUBT, BOUND, EVIDENCE_MAX, OpenResults
-from canary.judge.gate.messages import MessageTests, deliveries_in
+from canary.judge.gate.messages import NOT_ACCEPTED, SESSIONS_ENDED, MessageTests, deliveries_in
 from canary.judge.gate.sessions import SessionEndTests
 
 DIFFERENCE_MIN = 20.0
@@ -31,6 +32,16 @@ SESSIONS_WEIGHT = 0.2
 MISS_RATIOS = (3.0, 10.0, 50.0, 300.0)
 """How many times likelier a miss may be on the candidate than on the baseline; the two-sample test averages
 over these."""
+
+FAILURE_WORDS = {
+    "": ("loses messages", "lose messages", " that the baseline builds deliver"),
+    NOT_ACCEPTED: ("refuses messages", "refuse messages", " that the baseline builds accept"),
+    SESSIONS_ENDED: ("ends sessions", "end sessions", " that the baseline builds keep"),
+    Flag.DUPLICATED.value: ("repeats messages", "repeat messages", " that the baseline builds deliver once"),
+    Flag.REORDERED.value: ("reorders messages", "reorder messages", ", unlike the baseline builds"),
+    Flag.CORRUPTED.value: ("alters messages", "alter messages", ", unlike the baseline builds"),
+}
+"""For each `MessageTests.main_failure`: what one build does, what several do, and the contrast."""
 
 
 class LossComparison:
@@ -63,12 +74,10 @@ class LossComparison:
         self._proof_due_at = None
 
     def conclude(self, open_results: OpenResults, now: float) -> Conclusion | None:
-        """Decide whether the candidate or the environment causes a proven loss. None: wait for more.
-
-        The proof may also consist of ended sessions alone. The texts call that "loses messages" too.
-        """
+        """Decide whether the candidate or the environment causes a proven loss. None: wait for more."""
         if not deliveries_in(self._messages.on_baseline, open_results):
-            text = f"{self._candidate} loses messages, and no other build runs to compare it with"
+            does, _, _ = FAILURE_WORDS[self._messages.main_failure(open_results)]
+            text = f"{self._candidate} {does}, and no other build runs to compare it with"
             return Reason.CANDIDATE_LOSES_ALONE, text
         allowance_s = self._heartbeats.pause_allowance_s
         if self._proof_due_at is None:
@@ -89,23 +98,23 @@ class LossComparison:
         # The candidate is blamed if it provably loses more than the baseline, even if both lose. A smaller
         # difference is enough while the baseline shows no sign of a loss.
         if difference >= BOUND or (is_worse and against_baseline < BASELINE_DOUBT):
-            return self._blame(is_candidate=True)
+            return self._blame(open_results, is_candidate=True)
         if against_baseline >= BOUND:
-            return self._blame(is_candidate=False)
+            return self._blame(open_results, is_candidate=False)
         return None
 
     def conclude_early(self, open_results: OpenResults) -> Conclusion | None:
         """Choose a side although `conclude` still waits. None: no loss is proven."""
         if self._proof_due_at is None:
             return None
-        return self._blame(is_candidate=self.against_baseline(open_results) < BASELINE_DOUBT)
+        return self._blame(open_results, is_candidate=self.against_baseline(open_results) < BASELINE_DOUBT)
 
-    def _blame(self, is_candidate: bool) -> Conclusion:
+    def _blame(self, open_results: OpenResults, is_candidate: bool) -> Conclusion:
+        does, do, unlike = FAILURE_WORDS[self._messages.main_failure(open_results)]
         if is_candidate:
-            text = f"{self._candidate} loses messages that the baseline builds deliver"
-            return Reason.CANDIDATE_LOSES, text
+            return Reason.CANDIDATE_LOSES, f"{self._candidate} {does}{unlike}"
         return Reason.ENVIRONMENT, (
-            f"the baseline builds lose messages as well as {self._candidate}: hold the rollout, and check"
+            f"the baseline builds {do} as well as {self._candidate}: hold the rollout, and check"
             " what all builds have in common, such as the network or the database"
         )
 

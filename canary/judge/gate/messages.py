@@ -25,6 +25,8 @@ from canary.judge.gate.evidence import LossRange, LossTest, MessageResult, OpenM
 
 EXAMPLES_MAX = 5
 
+NOT_ACCEPTED, SESSIONS_ENDED = "not accepted", "sessions ended"
+
 
 class WrongCounts(dict[str, int]):
     """How often the candidate had each failure other than silence, for `Decision.wrong`."""
@@ -54,8 +56,8 @@ class MessageTests:
         self.strata = defaultdict[Stratum, LossTest](lambda: LossTest(hypotheses))
         self._tests_by_path: dict[tuple[str, str, bool], tuple[LossTest, ...]] = {}
         """By the builds of sender and receiver, and whether both are on one node."""
-        self._counted_as_wrong: set[tuple[HeartbeatId, LossTest]] = set()
-        """The messages that a test has counted as missed for another failure than silence."""
+        self._counted: dict[tuple[HeartbeatId, LossTest], bool] = {}
+        """Whether each message that was added to a test counts as missed there."""
         # What the events have shown so far
         self._open: dict[HeartbeatId, OpenMessage] = {}
         """In the order of sending."""
@@ -106,19 +108,25 @@ class MessageTests:
         # does not count on a route to the candidate.
         is_sent_through_candidate = labels.sender.build == self._builds.candidate
         if is_sent_through_candidate or not self._builds.touches_candidate(labels):
-            self.observe_wrong(heartbeat, route, labels, "not accepted")
+            self.observe_wrong(heartbeat, route, labels, NOT_ACCEPTED)
 
     def observe_wrong(self, heartbeat: HeartbeatId, route: Route, labels: Labels, what: str) -> None:
         """Count a failure other than silence as a missed message. `what` names it in the decision.
 
-        A message that has arrived, such as a duplicate, counts twice: here as missed, and in `_close_settled`
-        as arrived. A refused one counts only here, because its deliveries are excused.
+        A message counts once in each test, whether this comes before or after it has closed.
         """
         for test in self._tests(labels):
-            if (heartbeat, test) not in self._counted_as_wrong:  # a message counts once in each test
-                self._counted_as_wrong.add((heartbeat, test))
+            was_missed = self._counted.get((heartbeat, test))
+            if was_missed:
+                continue
+            if was_missed is None:
                 test.add(self._receivers_in_test(route, test), missed=True)
-                self._wrong.add(what, is_of_candidate=test is self.on_candidate)
+            else:
+                test.turn_to_missed(self._receivers_in_test(route, test))
+            self._counted[heartbeat, test] = True
+            self._wrong.add(what, is_of_candidate=test is self.on_candidate)
+        if message := self._open.get(heartbeat):
+            message.results = None
         self._remember_example(heartbeat, labels)
 
     def withdraw(self, canary: CanaryName) -> None:
@@ -157,6 +165,7 @@ class MessageTests:
                 self.unplaced.add(1, missed=False)
             for test, result in self._results(message).items():
                 test.add(result.receivers, result.missing)
+                self._counted[message.id, test] = result.missing
 
     # --- which test a delivery belongs to
 
@@ -184,10 +193,17 @@ class MessageTests:
             for live, labels in message.routes.values():
                 if live is not EXCUSED:
                     for test in self._tests(labels):
-                        message.results[test].count(live)
+                        if (message.id, test) not in self._counted:
+                            message.results[test].count(live)
         return message.results
 
     # --- results
+
+    def main_failure(self, open_results: OpenResults) -> str:
+        """Return the candidate's most frequent failure, as a key of `WrongCounts`. Empty for silence."""
+        wrong_messages = sum(count for what, count in self._wrong.items() if what != SESSIONS_ENDED)
+        counts = {"": self.on_candidate.rate(open_results).missed - wrong_messages, **self._wrong}
+        return max(counts, key=counts.__getitem__)
 
     def open_results(self) -> OpenResults:
         return [self._results(message) for message in self._open.values()]

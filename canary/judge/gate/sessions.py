@@ -9,7 +9,7 @@ from math import floor, inf
 from canary.events import UNKNOWN, Attached, CanaryName, Detached, Tried
 from canary.judge.gate.builds import ComparedBuilds
 from canary.judge.gate.evidence import LossRange, LossTest, OpenMessage
-from canary.judge.gate.messages import EXAMPLES_MAX, WrongCounts
+from canary.judge.gate.messages import EXAMPLES_MAX, SESSIONS_ENDED, WrongCounts
 
 SESSION_ENDS_TOLERATED = 1e-4
 """Share of the schedule's slots in which a node's sessions may end: at 1 Hz, once in three hours."""
@@ -87,7 +87,7 @@ class SessionEndTests:
         self._ended_at[session.node] = at
         if since_s < BURST_S or not self._builds.is_judged(session.build):
             return
-        self._wrong.add("sessions ended", is_of_candidate=session.build == self._builds.candidate)
+        self._wrong.add(SESSIONS_ENDED, is_of_candidate=session.build == self._builds.candidate)
         self._test(session.build).add(1, missed=True)
 
     def observe_active_slot(self, message: OpenMessage) -> None:

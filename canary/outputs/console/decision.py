@@ -69,7 +69,7 @@ def decision_text(decision: Decision, command: str = "") -> str:
 
 
 def _loss_rows(decision: Decision) -> Iterator[_Row]:
-    title = f"missing messages, limit {100 * decision.excluded_loss:g}%"
+    title = f"{'faulty' if decision.wrong else 'missing'} messages, limit {100 * decision.excluded_loss:g}%"
     # The paths have no total above them: a message takes several, so their counts do not add up.
     yield title, "", "", ""
     for path in decision.strata:
@@ -123,7 +123,7 @@ def _calls_and_functions(decision: Decision) -> Iterator[tuple[str, ComparedCall
 def _notes(decision: Decision) -> Iterator[str]:
     if decision.wrong:
         counts = ", ".join(f"{count} {fault}" for fault, count in decision.wrong.items())
-        yield f"Counted as missing: {counts}."
+        yield f"Faults other than loss: {counts}."
     for result, title in ONLY_NAMED.items():
         if names := [one.function for one in decision.functions if one.result is result]:
             yield f"{title}: {', '.join(names)}."

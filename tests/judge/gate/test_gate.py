@@ -148,6 +148,25 @@ def test_a_message_that_is_refused_or_delivered_wrongly_counts_as_missing(verdic
     assert gate.advance(9.0) is decision  # the first decision is final
 
 
+@pytest.mark.parametrize("is_open", [True, False], ids=["before its other receiver has it", "afterwards"])
+def test_a_duplicate_counts_once_and_is_not_called_lost(is_open):
+    gate = new_gate()
+    for number in range(6):
+        twice = settled(number, Verdict.DELIVERED, frozenset({Flag.DUPLICATED}))
+        routes = twice.route, Route(CanaryName("s"), CanaryName("other"))
+        events = [
+            Outcome(twice.heartbeat, route, live, number, number, None, twice.labels)
+            for live in (Live.EXPECTED, Live.ARRIVED)
+            for route in routes
+        ]
+        events.insert(3 if is_open else 4, twice)
+        for event in events:
+            gate.observe(event)
+    decision = gate.advance(7.0)
+    assert (decision.messages, decision.wrong) == (Rate(6, 6), {"duplicated": 6})
+    assert decision.text.startswith(f"{NEW} repeats messages")
+
+
 def failed_send(name: HeartbeatId, at: float, end: End) -> Trial:
     route = Route(CanaryName("s"), CanaryName("s"))
     return Trial(Aspect.SEND, Kind.REJECTED, route, at, at, Labels("shard", end, end), name, "HTTP 500")

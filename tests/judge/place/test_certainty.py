@@ -22,6 +22,7 @@ from canary.judge.place.certainty import odds_against_chance, with_basis
 from canary.judge.place.incident_place import incident_place
 from canary.judge.record.trial_record import TrialRecord
 from canary.judge.timeline import Timeline
+from canary.outputs.console.incidents import incident_text
 from tests.judge.incident.stories import Story
 from tests.support.places import only_shard_us
 
@@ -123,3 +124,5 @@ def test_an_incident_names_its_node_at_once_and_reports_when_that_is_certain():
     later = incident_place(story.incident)
     assert (first.nodes, first.doubt) == ((node,), Doubt.CHANCE)
     assert (later.nodes, later.is_certain) == ((node,), True)
+    why = f"Why sender.node={node} & same_node=no: its failure rate stands out. 5 of 5 tests failed there"
+    assert why in incident_text(story.incident, "", details=True)
