@@ -32,7 +32,7 @@ from canary.events import (
 )
 from canary.fleet import Fleet, Output, run_fleet
 from canary.fleet.nodes.rollout import Rollout
-from canary.fleet.nodes.sources import listed_addresses as listed_addresses
+from canary.fleet.nodes.sources import listed_pins as listed_pins
 from canary.journal import Journal, open_journal, write_journal
 from canary.journal.maintenance import MaintenanceReporter, agent_notes
 from canary.journal.resuming.baseline import keeping_baseline

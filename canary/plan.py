@@ -146,6 +146,8 @@ class Plan:
     """For each shard with `users`: the accounts that take turns besides the canaries' own."""
     reserve: tuple[Canary, ...] = ()
     """The canaries for further nodes. They are not in `canaries`, `routes` and `loads`."""
+    compared_builds: tuple[str, ...] = ()
+    """The candidate and the baseline of a gate."""
 
     @property
     def speedups(self) -> dict[str, int]:

@@ -18,7 +18,11 @@ from canary.cli.writing import WritingCommand
 
 
 @click.command(cls=WritingCommand)
-@click.option("--candidate", required=True, help="Build to judge, by the name that its nodes report.")
+@click.option(
+    "--candidate",
+    required=True,
+    help="Build to judge, by the name that its nodes report, or the ReplicaSet of its pods.",
+)
 @click.option("--baseline", help="Compare only with this build; default: with all other builds.")
 @click.option(
     "--exclude-loss",

@@ -7,13 +7,12 @@ import errno
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import cast
-from urllib.parse import urlsplit
 
 import trio
 
 from canary.config import Config, listen_address
 from canary.drivers import AttachError, Driver, DriverError, Unauthorized, Unreachable, WrongProtocol
-from canary.drivers.net.pinning import PIN, Pin
+from canary.drivers.net.pinning import PIN
 from canary.drivers.network import Network
 from canary.drivers.plugins import Drivers
 from canary.errors import UserError, innermost_errors
@@ -108,16 +107,16 @@ async def try_shard(
     settings = plan.config.shard(shard)
     if not settings.address_per_node:
         return await _try_addresses(plan, shard, network, within_s, on_node)
-    from canary.agent import listed_addresses
+    from canary.agent import listed_pins
 
     url = settings.entries[0].url
     try:
-        addresses = await listed_addresses(settings, network)
+        pins = await listed_pins(settings, network)
     except Unreachable as error:
         return {url: error}
     failures: list[Mapping[str, DriverError]] = []
-    for address in addresses[:NODES_TRIED]:
-        token = PIN.set(Pin(urlsplit(url).hostname or "", address))
+    for pin in pins[:NODES_TRIED]:
+        token = PIN.set(pin)
         try:
             failures.append(await _try_addresses(plan, shard, network, within_s, on_node))
         finally:

@@ -121,7 +121,8 @@ class Heartbeats:
     """Behind a load balancer, canary leaves a healthy node that none of its new connections has reached for
     this long, whichever nodes they reach. Set a long time, such as `"1d"`, to keep watching busy nodes with
     least connections. Without this key, canary leaves once chance is ruled out; `canary config` states that
-    time and its exceptions."""
+    time and its exceptions. With `address_per_node` or `kubernetes_service`, canary leaves a healthy node
+    this long after it has left the list: by default after `renew`, and at most 3 minutes."""
 
     def of(self, shard: str) -> "Heartbeats":
         """Return the settings that apply to one shard."""
@@ -319,7 +320,7 @@ class Shard:
     """The Kubernetes Service whose ready pods are the nodes, as `NAMESPACE/SERVICE`, or `SERVICE` in the
     agent's namespace. It implies `address_per_node`, but asks the Kubernetes API in place of DNS, and calls
     each node by the name of its pod. The agent must run in a pod that may list and watch EndpointSlices
-    there. `url` has the pods' own port, and the name for TLS and the header `Host`."""
+    there. `url` has the name for TLS and the header `Host`, and the pods' port if the Service has several."""
     way_in: Entry | None = None
     """The address that users connect to, such as that of an ingress or load balancer, in a shard with
     `nodes`, `address_per_node` or `kubernetes_service`. One further test client and most tests of new

@@ -25,6 +25,7 @@ from canary.events import ErrorClass, ErrorCode
 
 NAME_NOT_FOUND = ErrorCode(ErrorClass.NAME_NOT_FOUND)
 NO_POD_READY = ErrorCode(ErrorClass.NO_POD_READY)
+NO_POD_SELECTED = ErrorCode(ErrorClass.NO_POD_SELECTED)
 CONNECTION_REFUSED = ErrorCode(ErrorClass.CONNECTION_REFUSED)
 CERTIFICATE = ErrorCode(ErrorClass.CERTIFICATE)
 TIMEOUT = ErrorCode(ErrorClass.TIMEOUT)
@@ -43,7 +44,15 @@ It is the only RemoteProtocolError that the network can cause."""
 CAUSES_MAX = 20
 """How far a chain of causes is followed. It is a circle if an error was raised again out of its group."""
 
-_QUOTE_NO_CHAT = (NAME_NOT_FOUND, NO_POD_READY, CONNECTION_REFUSED, CERTIFICATE, SCRIPT, PAGE_CHANGED)
+_QUOTE_NO_CHAT = (
+    NAME_NOT_FOUND,
+    NO_POD_READY,
+    NO_POD_SELECTED,
+    CONNECTION_REFUSED,
+    CERTIFICATE,
+    SCRIPT,
+    PAGE_CHANGED,
+)
 _URL = re.compile(r"\w+://\S+")
 
 

@@ -32,7 +32,7 @@ from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.identity import IDENTITY
 from canary.drivers.net.idle_timeouts import IdleTimeouts
 from canary.drivers.net.path import PathMeter
-from canary.drivers.net.pinning import pinned
+from canary.drivers.net.pinning import pinned, pinned_port
 from canary.drivers.net.reuse import Dial, DialledTransport
 from canary.drivers.net.tls import SystemTls
 from canary.drivers.net.tracing import stage
@@ -191,7 +191,8 @@ class Sockets:
     async def _connect(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
         proxy = self._proxy_at(host, port)
         try:
-            host = pinned(host)  # the proxy is chosen by the name, and gets the address
+            # The proxy is chosen by the name, and gets the address.
+            host, port = pinned(host), pinned_port(host, port)
             if proxy is not None:
                 return await open_tunnel(proxy, host, port, self._tls, AGENT, CONNECT_S)
             addresses = self._shard.source_addresses if self._shard is not None else ()

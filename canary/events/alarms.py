@@ -197,7 +197,7 @@ class Outage(Struct, frozen=True, gc=False):
     down: tuple[str, ...]
     """Their names, sorted. Empty if the nodes have no names."""
     nodes: int
-    """The number of named nodes that the test clients use on this shard."""
+    """The number of nodes that are listed, or else of the named ones that the test clients use."""
     is_total: bool
     """True if no test client has a session on the shard."""
     is_silent: bool = False

@@ -12,6 +12,8 @@ class ErrorClass(Word):
     """DNS has no address for the chat's name."""
     NO_POD_READY = "no-pod-ready"
     """The Kubernetes Service or the host name that has listed the chat's nodes now lists none."""
+    NO_POD_SELECTED = "no-pod-selected"
+    """The Kubernetes Service has no pod, not even one that is not ready."""
     CONNECTION_REFUSED = "connection-refused"
     CERTIFICATE = "certificate"
     """The server's certificate is invalid, such as expired or made for another name."""

@@ -19,6 +19,21 @@ class FailingSeat(Struct, frozen=True):
     failed_wall: float
 
 
+class ListedNode(Struct, frozen=True):
+    name: str
+    """The name in facts and alerts."""
+    pod: str = ""
+    uid: str = ""
+
+
+class LastList(Struct, frozen=True):
+    """The nodes that DNS or Kubernetes has listed, by address."""
+
+    nodes: dict[str, ListedNode]
+    wall: float
+    """They were still listed at this time."""
+
+
 class Shortage(Struct, frozen=True):
     """The nodes that the test clients have reached since a certain time, which are fewer than `min_nodes`."""
 
@@ -131,3 +146,5 @@ class FleetMemory(Struct):
     """By shard, the rooms into which heartbeats were sent. None in journals that did not record them."""
     questions: dict[str, AskedQuestions] = {}
     """By shard."""
+    lists: dict[str, LastList] = {}
+    """By the host name or the Service."""

@@ -28,7 +28,14 @@ class NodesListed(Struct, frozen=True, gc=False):
     """The names of the nodes that are listed now, sorted. With DNS, a node that reports a name of its own is
     called by its address until its first session."""
     joined: tuple[str, ...] = ()
-    """Those of `listed` that were not in the first list of this run, or have left it since."""
+    """Those of `listed` that were not in the first list of this run, or have left it since. The last
+    list of a recent run counts as the first."""
+    replaced: tuple[str, ...] = ()
+    """The names that a new node has now taken over from an earlier one, as in a StatefulSet."""
+    are_pods: bool = False
+    """True if the names are those of pods, from the Kubernetes API."""
+    is_late: bool = False
+    """True if the changes may be older than `at`: DNS caches its answers, and the API may have failed."""
 
 
 class NodeCoverage(Struct, frozen=True, gc=False):
@@ -144,17 +151,21 @@ class NodeEvent(Word):
     """What has happened to a chat server (node)."""
 
     JOINED = "joined"
+    REPLACED = "replaced"
     RESTARTED = "restarted"
     LEFT = "left"
 
 
 class NodeChange(Struct, frozen=True, gc=False):
-    """A chat server (node) that has joined its shard, restarted or left, and when canary saw that."""
+    """A chat server (node) that has joined its shard, was replaced, restarted or left."""
 
     shard: str
     node: str
     event: NodeEvent
     wall: float
+    """When canary saw that."""
+    is_late: bool = False
+    """True if it may have happened well before `wall`."""
 
     @property
     def is_start(self) -> bool:
@@ -174,6 +185,8 @@ class NodeRollout(Struct, frozen=True, gc=False):
     """True if the failure has shown on the new nodes, or between new and old ones."""
     undone_wall: float | None = None
     """Since when the nodes that it has started are gone."""
+    stateful_set: str = ""
+    """The Kubernetes StatefulSet whose pods were replaced."""
 
     @property
     def starts(self) -> list[NodeChange]:

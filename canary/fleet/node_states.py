@@ -111,4 +111,5 @@ class NodeStates:
         canaries = len(shard.entries)  # a region has one planned canary for each entry
         if shard.name in self._reserves:
             canaries += self._reserves[shard.name].serving
+        canaries -= self._following.unlisted_seats(shard.name)
         return Vacancy(known=pods, vacant=pods - canaries)

@@ -5,13 +5,13 @@ from contextlib import suppress
 
 import trio
 
-from canary.agent import listed_addresses
+from canary.agent import listed_pins
 from canary.capabilities import DraftKey
 from canary.cli.chat import toml_value
 from canary.config import Shard
 from canary.drivers import DriverError, Unreachable
-from canary.drivers.net.pinning import PIN, Pin
-from canary.drivers.network import Sockets, address_of
+from canary.drivers.net.pinning import PIN
+from canary.drivers.network import Sockets
 from canary.drivers.web.shard_trial import try_shard_keys
 from canary.plan import Plan
 
@@ -25,8 +25,7 @@ async def further_keys(plan: Plan, shard: Shard) -> Sequence[DraftKey]:
     network, pin = Sockets(shard=shard), None
     if shard.address_per_node:
         with suppress(Unreachable):
-            addresses = await listed_addresses(shard, network)
-            pin = Pin(address_of(canary.url)[0], addresses[0])
+            pin = (await listed_pins(shard, network))[0]
     token = PIN.set(pin)
     try:
         if try_further is None:

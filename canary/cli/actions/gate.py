@@ -75,6 +75,7 @@ def gate(
         config_path, alter=lambda config: _gate_config(config, shards, excluded_loss, only), outsiders=False
     )
     plan = replace(plan if only else without_used_listener(plan), first_renewal_s=FIRST_RENEWAL_S)
+    plan = replace(plan, compared_builds=(candidate, baseline) if baseline else (candidate,))
     config, nodes = plan.config, {canary.name: canary.node for canary in plan.canaries if canary.node}
     balanced = [config.shard(canary.shard) for canary in plan.canaries if canary.is_balanced]
     judge = Gate(

@@ -12,6 +12,8 @@ from typing import NamedTuple
 class Pin(NamedTuple):
     host: str
     address: str
+    ports: tuple[int, int] | None = None
+    """The port in the URLs, and the one at which this address listens instead."""
 
 
 PIN: ContextVar[Pin | None] = ContextVar("pin", default=None)
@@ -30,3 +32,12 @@ def pinned(host: str) -> str:
     # httpx decodes an international name, and `urlsplit` does not.
     is_pinned = pin is not None and pin.host.encode("idna") == host.encode("idna")
     return pin.address if pin is not None and is_pinned else host
+
+
+def pinned_port(host: str, port: int) -> int:
+    """Return the port to which connections to `host` and `port` must go. Raises as `pinned` does."""
+    pin = PIN.get()
+    if pin is None or pin.ports is None or pinned(host) == host:
+        return port
+    in_url, own = pin.ports
+    return own if port == in_url else port

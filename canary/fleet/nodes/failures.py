@@ -11,7 +11,9 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
+from canary.drivers.codes import code_of
 from canary.errors import innermost_errors
+from canary.events import ErrorClass
 from canary.fleet.nodes.node_list import NodeList
 
 MOVES = "the test client moves to another node"
@@ -38,6 +40,20 @@ def _is_unrelated_to_node(error: DriverError) -> bool:
 def is_refusal(error: Exception) -> bool:
     """Return True if the node has refused the account, or speaks another protocol."""
     return any(isinstance(failure, Unauthorized | WrongProtocol) for failure in failures_of_node(error))
+
+
+def is_closed_to_calls(error: Exception) -> bool:
+    """Return True if the node has refused a new connection or an HTTP call, as it does while it drains."""
+    return not _classes_of(error).isdisjoint((ErrorClass.CONNECTION_REFUSED, ErrorClass.HTTP_STATUS))
+
+
+def is_by_session(error: Exception) -> bool:
+    """Return True if the node has refused a call in the chat's own protocol, and so still serves."""
+    return _classes_of(error) == {ErrorClass.REFUSED_BY_CHAT}
+
+
+def _classes_of(error: Exception) -> set[ErrorClass]:
+    return {code.error_class for failure in failures_of_node(error) if (code := code_of(failure))}
 
 
 async def raise_if_left(error: Exception, node_list: NodeList, address: str) -> None:

@@ -16,6 +16,7 @@ The canary at a shard's `public_url` has no seat. `WayInDriver` keeps its connec
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from math import inf
 from random import Random
 from typing import cast
@@ -30,14 +31,14 @@ from canary.drivers.network import DIAL_S, Network
 from canary.events import Attached, Canary, Detached, EventHandlers, Fact, PathMeasured
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.client import Client, wait_first_attempts
-from canary.fleet.nodes.listing import keep_reporting, of_listed_nodes
+from canary.fleet.nodes.listing import keep_reporting, of_listed_nodes, restore_list
 from canary.fleet.nodes.moves import ShardMoves
 from canary.fleet.nodes.node_list import NodeList
 from canary.fleet.nodes.rollout import Rollout
 from canary.fleet.nodes.routing import RoutedDriver
 from canary.fleet.nodes.seat import Seat
 from canary.fleet.nodes.seat_failures import SeatFailures
-from canary.fleet.nodes.seats import Seating
+from canary.fleet.nodes.seats import LINGER_S, Seating, Stays
 from canary.fleet.nodes.sessions import Occupants
 from canary.fleet.nodes.sources import node_list_of
 from canary.fleet.nodes.way_in import WayInDriver
@@ -84,7 +85,8 @@ class Following:
         self._occupants: dict[str, Occupants] = {}
         """By the name of each canary and each prober."""
         wall_offset_s = network.wall() - trio.current_time()
-        self._failures = SeatFailures(self._occupants, memory or FleetMemory(), wall_offset_s)
+        self._memory = memory or FleetMemory()
+        self._failures = SeatFailures(self._occupants, self._memory, wall_offset_s)
         self._moves: list[ShardMoves] = []
         """One for each shard in `_lists`, from `start` on."""
         self._long_idle_users = _long_idle_users(plan)
@@ -96,23 +98,24 @@ class Following:
             source = shard.nodes_host, shard.kubernetes_service, shard.ip_version
             if source not in lists_by_source:
                 lists_by_source[source] = node_list_of(shard, network, say, is_check=not takes_turns)
+                restore_list(lists_by_source[source], self._memory)
             self._lists[shard.name] = lists_by_source[source]
             if rollout is not None:
                 rollout.urls[lists_by_source[source]] = shard.entries[0].url
-            # Seats take turns at the interval of regular renewals.
-            turn_s = self._timing.of(shard.name).renew_s if takes_turns else inf
-            self._route(shard, [user for user in users if user.shard == shard.name], turn_s, random)
+            stays = _stays(plan, shard, takes_turns)
+            occupants = _make_seats([user for user in users if user.shard == shard.name], stays, random)
+            self._route(plan, shard, occupants)
         self._failures.restore()
         for name in {canary.shard for canary in plan.canaries if canary.is_at_way_in} & drivers.keys():
             self.drivers[name] = cast(Driver, WayInDriver(drivers[name], self.drivers[name]))
 
-    def _route(self, shard: Shard, users: Sequence[Canary], turn_s: float, random: Random) -> None:
+    def _route(self, plan: Plan, shard: Shard, by_user: Mapping[Canary, Occupants]) -> None:
         """Give the users of a shard their seats, and wrap its driver so that it connects there."""
-        occupants = _make_seats(users, turn_s, random)
-        for user in users:
-            self._occupants[user.name] = occupants[user.region, user.entry]
+        self._occupants.update({user.name: occupants for user, occupants in by_user.items()})
+        by_seat = {(user.region, user.entry): occupants for user, occupants in by_user.items()}
         host = urlsplit(shard.entries[0].url).hostname or ""
-        routed = RoutedDriver(self.drivers[shard.name], self._lists[shard.name], occupants, host)
+        driver, node_list = self.drivers[shard.name], self._lists[shard.name]
+        routed = RoutedDriver(driver, node_list, by_seat, host, plan.compared_builds)
         self.drivers[shard.name] = cast(Driver, routed)
 
     # --- what the fleet uses -------------------------------------------------------------------------------
@@ -166,8 +169,8 @@ class Following:
             nursery.start_soon(keep_running, PART, node_list.keep_current)
             if tell is not None:
                 shards = [shard for shard in self._lists if self._lists[shard] is node_list]
-                all_occupants = self._occupants.values()
-                nursery.start_soon(keep_running, PART, keep_reporting, node_list, shards, all_occupants, tell)
+                report = partial(keep_reporting, node_list, shards, self._occupants.values(), self._memory)
+                nursery.start_soon(keep_running, PART, report, tell)
         for shard, node_list in self._lists.items():
             shard_clients = [
                 client for client in clients if client.canary.shard == shard and client.canary.entry
@@ -214,6 +217,10 @@ class Following:
     def occupied_nodes(self, shard: str) -> set[str]:
         return {client.node for client in self._clients() if client.canary.shard == shard}
 
+    def unlisted_seats(self, shard: str) -> int:
+        """Return how many seats of one region stay on nodes that are no longer listed."""
+        return max((moves.unlisted_seats for moves in self._moves if moves.shard == shard), default=0)
+
     def _clients(self) -> list[Client]:
         """Return the clients of all seats. A client appears several times, once for each user of its seat."""
         return [client for occupants in self._occupants.values() for client in occupants.clients]
@@ -227,8 +234,17 @@ def _long_idle_users(plan: Plan) -> set[str]:
     return names
 
 
-def _make_seats(users: Sequence[Canary], turn_s: float, random: Random) -> dict[tuple[str, str], Occupants]:
-    """Return a seat for each region and entry of these users of one shard."""
+def _stays(plan: Plan, shard: Shard, takes_turns: bool) -> Stays:
+    if not takes_turns:
+        return Stays(turn_s=inf)
+    timing = plan.config.heartbeat.of(shard.name)
+    is_gate = plan.probe_rounds is not None  # it judges the nodes that get users
+    linger_s = 0.0 if is_gate else timing.leave_after_s or min(timing.renew_s, LINGER_S)
+    return Stays(turn_s=timing.renew_s, linger_s=linger_s)
+
+
+def _make_seats(users: Sequence[Canary], stays: Stays, random: Random) -> dict[Canary, Occupants]:
+    """Return the seat of each of these users of one shard. Those of one region and entry share it."""
     seats_by_region: dict[str, dict[str, Seat]] = {}
     for user in users:
         seats_by_region.setdefault(user.region, {}).setdefault(user.entry, Seat())
@@ -236,7 +252,7 @@ def _make_seats(users: Sequence[Canary], turn_s: float, random: Random) -> dict[
     occupants: dict[tuple[str, str], Occupants] = {}
     for region, seats in seats_by_region.items():
         planned_seats = [seat for entry, seat in seats.items() if entry not in reserve_entries]
-        seating = Seating(planned_seats, turn_s, random)
+        seating = Seating(planned_seats, stays, random)
         for entry, seat in seats.items():
             occupants[region, entry] = Occupants(seat, seating)
-    return occupants
+    return {user: occupants[user.region, user.entry] for user in users}

@@ -12,12 +12,18 @@ A node has returned if it opens a session with the same address, name and build 
   list; or
 * it was missing from the list (`note_answer`), and is listed again.
 
-`listing.py` reports the results of `joined`, `left` and `take_returned` in `NodesListed`.
+A pod is identified by its UID, and a node from DNS by its address. A new one that has the name of an earlier
+one has *replaced* that.
+
+`listing.py` reports the results of `joined`, `left`, `take_returned` and `take_replaced` in `NodesListed`.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from typing import NamedTuple
+
+from canary.events.fleet_memory import ListedNode
 
 STALE_S = 35.0
 """An answer of DNS may be this old: CoreDNS usually caches it for 30 s, and canary asks every 2 s."""
@@ -25,6 +31,18 @@ STALE_S = 35.0
 KEPT_S = 900.0
 """A node is forgotten after this time outside the list. Kubernetes restarts a crashed container after five
 minutes at most."""
+
+
+class Pod(NamedTuple):
+    """What a source states about an address. DNS states none of this."""
+
+    name: str = ""
+    uid: str = ""
+    port: int = 0
+    """The port at which it listens, or 0 for that of the shard's URL."""
+
+    def is_same(self, other: "Pod") -> bool:
+        return (self.name, self.uid) == (other.name, other.uid)
 
 
 class _Health(Enum):
@@ -39,8 +57,7 @@ class _Health(Enum):
 
 @dataclass(slots=True)
 class _Node:
-    pod: str
-    """The name that the source gives it. Empty with DNS."""
+    pod: Pod
     name: str
     """The name in facts and alerts: that of its pod, else the one that it has reported, else its address."""
     seen_at: float
@@ -56,7 +73,10 @@ class _Node:
     """It has been missing from an answer since a session last opened on it."""
     health: _Health = _Health.UP
 
-    def note_listed(self, now: float) -> None:
+    def note_listed(self, pod: Pod, now: float) -> None:
+        # A pod cannot change its port. If it has opened a session, another port is a mistake in the Service.
+        if self.build is None:
+            self.pod = pod
         self.seen_at = now
         self.is_listed = True
 
@@ -94,6 +114,7 @@ class KnownNodes:
         self._displaced: list[_Node] = []
         """The pods that have lost their address to another pod. `left` must still name them."""
         self._returned: list[str] = []
+        self._replaced: list[str] = []
 
     def __contains__(self, address: str) -> bool:
         return address in self._nodes
@@ -101,28 +122,45 @@ class KnownNodes:
     def name_at(self, address: str) -> str:
         return self._nodes[address].name if address in self._nodes else address
 
-    def pod_at(self, address: str) -> str:
-        """Return the name that the source gives to the node at an address. Empty if it gives none."""
-        return self._nodes[address].pod if address in self._nodes else ""
+    def pod_at(self, address: str) -> Pod:
+        return self._nodes[address].pod if address in self._nodes else Pod()
 
-    def note_answer(self, pods: Mapping[str, str], now: float) -> None:
-        """Record which addresses are listed now. Each has the name of its pod, or an empty text."""
+    def stored(self) -> dict[str, ListedNode]:
+        """Return the listed nodes, for `restore` in the next run."""
+        listed = ((address, node) for address, node in self._nodes.items() if node.is_listed)
+        return {address: ListedNode(node.name, node.pod.name, node.pod.uid) for address, node in listed}
+
+    def restore(self, stored: Mapping[str, ListedNode], now: float) -> None:
+        """Take the nodes of an earlier run as the first answer, so that the next one shows a rollout."""
+        for address, node in stored.items():
+            self._nodes[address] = _Node(Pod(node.pod, node.uid), node.name, seen_at=now, has_joined=False)
+
+    def note_answer(self, pods: Mapping[str, Pod], now: float) -> None:
+        """Record which addresses are listed now."""
         is_first_answer = not self._nodes
         for address, node in list(self._nodes.items()):
-            if address in pods:
-                node.note_listed(now)
-                if node.pod != pods[address]:  # the address gets a new `_Node` below
-                    self._displaced.append(self._nodes.pop(address))
-            else:
-                node.note_unlisted(now)
-                if node.is_expired(now):
-                    del self._nodes[address]
+            if address in pods and node.pod.is_same(pods[address]):
+                node.note_listed(pods[address], now)
+                continue
+            node.note_unlisted(now)
+            if address in pods:  # the address gets a new `_Node` below
+                self._displaced.append(self._nodes.pop(address))
+            elif node.is_expired(now):
+                del self._nodes[address]
         self._displaced = [node for node in self._displaced if not node.is_expired(now)]
         for address, pod in pods.items():
             if address not in self._nodes:
-                self._nodes[address] = _Node(
-                    pod, name=pod or address, seen_at=now, has_joined=not is_first_answer
-                )
+                node = _Node(pod, name=pod.name or address, seen_at=now, has_joined=not is_first_answer)
+                self._note_name(node)
+                self._nodes[address] = node
+
+    def _note_name(self, named: _Node) -> None:
+        """Record if a node that has just got its name has replaced another."""
+        known = (*self._nodes.values(), *self._displaced)
+        earlier = [node.pod for node in known if node.name == named.name and not node.is_listed]
+        has_only_moved = bool(named.pod.uid) and any(map(named.pod.is_same, earlier))  # to a new address
+        if earlier and named.is_listed and not has_only_moved:
+            self._replaced.append(named.name)
 
     def note_closed(self, address: str) -> None:
         node = self._nodes.get(address)
@@ -140,7 +178,9 @@ class KnownNodes:
             return
         if (node.name, node.build) != (name, build):
             # It is the first session here, or that of a new node or build. None of these is a return.
-            node.name = name
+            if node.name != name:
+                node.name = name
+                self._note_name(node)
             node.build = build
             node.up_at = now
         elif node.is_returning(now):
@@ -169,3 +209,8 @@ class KnownNodes:
         """Return the names of the nodes that have returned since the last call."""
         returned, self._returned = self._returned, []
         return tuple(returned)
+
+    def take_replaced(self) -> tuple[str, ...]:
+        """Return the names that a new node has taken over since the last call."""
+        replaced, self._replaced = self._replaced, []
+        return tuple(replaced)

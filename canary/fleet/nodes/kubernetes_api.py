@@ -62,6 +62,7 @@ class Conditions(Struct):
 class Target(Struct):
     kind: str = ""
     name: str = ""
+    uid: str = ""
 
 
 class Endpoint(Struct, rename="camel"):
@@ -72,6 +73,8 @@ class Endpoint(Struct, rename="camel"):
 
 class SlicePort(Struct):
     port: int | None = None
+    name: str | None = None
+    protocol: str | None = None
 
 
 class Metadata(Struct, rename="camel"):

@@ -48,7 +48,7 @@ class ShardMoves:
         period_s: float,
         long_idle_users: Collection[str],
     ) -> None:
-        self._shard = shard
+        self.shard = shard
         self._node_list = node_list
         self._clients = clients
         self._reserve = reserve
@@ -56,6 +56,11 @@ class ShardMoves:
         self._failures = failures
         self._period_s = period_s
         self._long_idle_users = long_idle_users
+
+    @property
+    def unlisted_seats(self) -> int:
+        """The most seats of one region that stay on nodes that are no longer listed."""
+        return max((self._occupants_of(client).seating.unlisted_seats for client in self._clients), default=0)
 
     async def keep_moving(self) -> NoReturn:
         node_list = self._node_list
@@ -85,7 +90,7 @@ class ShardMoves:
         seating.follow(self._node_list.addresses, now)
         # During an incident, failures do not expire. The probes of a function may be many minutes apart, so a
         # seat could otherwise leave a faulty node between two failed ones.
-        if self._failures.has_incident(self._shard):
+        if self._failures.has_incident(self.shard):
             seating.keep_failures(now)
         # With a reserve, each canary sends only once in `stretch` periods. If that is 3, its next heartbeat
         # may come 2 periods later than usual, so it must stay that much longer on a node.
@@ -120,6 +125,7 @@ class ShardMoves:
             return False
         now = trio.current_time()
         seating = self._occupants_of(reserve.clients[0]).seating
+        seating.reserve_size = len(reserve.clients) if reserve.can_grow else reserve.serving
         seating.follow(node_list.addresses, now)
 
         # Move or withdraw the canaries that are not needed where they are.

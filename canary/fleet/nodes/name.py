@@ -17,7 +17,7 @@ from canary.drivers.codes import NAME_NOT_FOUND
 from canary.drivers.net.resolver import NO_SUCH_NAME, RESOLVE_S, silent_resolver
 from canary.drivers.network import Network, addresses_of
 from canary.drivers.own_fault import own_fault
-from canary.fleet.nodes.known import STALE_S
+from canary.fleet.nodes.known import STALE_S, Pod
 from canary.fleet.nodes.node_list import ASK_EVERY_S, EMPTY_S, Answer, NodeList, SourceFailed
 
 AGREED_S = ASK_EVERY_S + EMPTY_S
@@ -47,7 +47,7 @@ class NodeName(NodeList):
 
     async def ask(self) -> Answer:
         try:
-            return dict.fromkeys(await addresses_of(self.network, self.source, self._ip_version), "")
+            return dict.fromkeys(await addresses_of(self.network, self.source, self._ip_version), Pod())
         except OSError as error:
             if error.errno in NO_SUCH_NAME:
                 return {}

@@ -18,12 +18,15 @@ from typing import NoReturn
 import trio
 
 from canary.drivers import DriverError, Unreachable
+from canary.drivers.codes import NO_POD_READY
+from canary.drivers.net.pinning import Pin
 from canary.drivers.network import DIAL_S, Network
 from canary.errors import UserError
-from canary.fleet.nodes.known import KnownNodes
+from canary.events import ErrorCode
+from canary.fleet.nodes.known import KnownNodes, Pod
 
-Answer = Mapping[str, str]
-"""The addresses that a source lists, each with the name of its pod. The name is empty if it is unknown."""
+Answer = Mapping[str, Pod]
+"""The addresses that a source lists."""
 
 ASK_EVERY_S = 2.0
 
@@ -55,6 +58,8 @@ class NodeList(ABC):
 
     answer_within_s: float
     """The timeout of `has_left`. A failed call is reported only after that has returned."""
+    lists_pods = False
+    """Whether it names the pods, and reports a change at once."""
 
     def __init__(self, source: str, network: Network, say: Callable[[str], None], is_check: bool) -> None:
         self.source = source
@@ -67,6 +72,8 @@ class NodeList(ABC):
         """Whether the addresses have changed since the first answer."""
         self.failed_at: dict[str, float] = {}
         """When a canary first failed at each address. Only a spot check records it."""
+        self._may_have_missed_changes = True
+        """True from the start and from a failed query, until `take_is_late` has seen the next answer."""
         self._say = say
         self._is_check = is_check
         self._empty_since = inf
@@ -90,6 +97,14 @@ class NodeList(ABC):
     @abstractmethod
     def empty_text(self) -> str:
         """The reason for which no session opens while the list is empty."""
+
+    @property
+    def empty_code(self) -> ErrorCode:
+        return NO_POD_READY
+
+    def pin(self, host: str, address: str, pod: Pod | None = None) -> Pin:
+        """Return what leads the connections to `host` to a node. `pod` is needed only if it is not known."""
+        return Pin(host, address)
 
     @abstractmethod
     def error_without_nodes(self) -> Unreachable:
@@ -125,6 +140,12 @@ class NodeList(ABC):
     def was_dropped(self, address: str) -> bool:
         """Return True if this is the address of a node that is no longer listed."""
         return address in self.nodes and (self.is_empty or address not in self.addresses)
+
+    def take_is_late(self) -> bool:
+        """Return True if the changes since the last call may have happened before that."""
+        is_late = self._may_have_missed_changes
+        self._may_have_missed_changes = not self.lists_pods or self._error is not None
+        return is_late
 
     def note_node(self, address: str, node: str, build: str = "") -> None:
         self.nodes.note_session(address, node, build, trio.current_time())
@@ -192,6 +213,7 @@ class NodeList(ABC):
             consequence = "; its last addresses stay in use" if self.addresses else ""
             self._say(f"canary: {error}{consequence}")
         self._error = error
+        self._may_have_missed_changes = True
 
     def _note_answer(self, answer: Answer) -> None:
         if answer:

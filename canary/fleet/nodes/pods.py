@@ -1,21 +1,25 @@
-"""Kubernetes as the source of nodes: the ready pods of a Service, with their names.
+"""Kubernetes as the source of nodes: the pods that a Service gives new connections to, with their names.
 
 Each query lists the Service's EndpointSlices. Between two queries, a watch reports their changes. The next
 query begins when the watch ends for any reason, or when a failed call asks for one. So no watch is ever
 resumed, and the API's bookmarks are not needed.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from ipaddress import ip_address
 
 import trio
 
 from canary.drivers import DriverError, NodeLeft, Unreachable
-from canary.drivers.codes import NO_POD_READY
+from canary.drivers.codes import NO_POD_READY, NO_POD_SELECTED
+from canary.drivers.net.pinning import Pin
 from canary.drivers.network import CONNECT_S, Network
 from canary.drivers.text import clean_text
+from canary.events import ErrorCode
+from canary.fleet.nodes.known import Pod
 from canary.fleet.nodes.kubernetes_api import Conditions, Endpoint, EndpointSlice, SliceApi, WrongSetup
 from canary.fleet.nodes.node_list import ASK_EVERY_S, Answer, NodeList, SourceFailed
+from canary.fleet.nodes.ports import PodPorts
 
 SLICE_LAG_S = 0.5
 """A pod may close its connections this long before its EndpointSlice shows that it terminates."""
@@ -26,11 +30,12 @@ POD_CHARS_MAX = 253
 class ServicePods(NodeList):
     """The nodes that a Kubernetes Service lists.
 
-    `port` is the one at which canary connects to them. `is_check` is True in a spot check. `ip_version` is 4
+    `port` is that of the shard's URL. `is_check` is True in a spot check. `ip_version` is 4
     or 6, or 0 if the configuration does not set it.
     """
 
     answer_within_s = CONNECT_S
+    lists_pods = True
 
     def __init__(
         self,
@@ -43,7 +48,7 @@ class ServicePods(NodeList):
     ) -> None:
         super().__init__(f"the Service {service}", network, say, is_check)
         self._api = SliceApi(service)
-        self._port = port
+        self._ports = PodPorts(port)
         self._ip_version = ip_version
         self._slices: dict[str, EndpointSlice] = {}
         """By name."""
@@ -55,13 +60,25 @@ class ServicePods(NodeList):
         listed = await self._api.list()
         self._slices = {item.metadata.name: item for item in listed.items or ()}
         self._version = listed.metadata.resource_version
-        return self._ready_pods()
+        await self._ports.choose(self._slices.values(), list(self._serving_pods()), self.network)
+        return self._serving_pods()
+
+    def pin(self, host: str, address: str, pod: Pod | None = None) -> Pin:
+        port = (pod or self.nodes.pod_at(address)).port
+        return Pin(host, address, (self._ports.in_url, port) if port else None)
 
     @property
     def empty_text(self) -> str:
         if not self._slices:
             return f"{self.source} does not exist, or has no selector"
+        if self.empty_code == NO_POD_SELECTED:
+            return f"{self.source} selects no pod"
         return f"{self.source} has no ready pod"
+
+    @property
+    def empty_code(self) -> ErrorCode:
+        has_pods = any(endpoint_slice.endpoints for endpoint_slice in self._slices.values())
+        return NO_POD_READY if has_pods else NO_POD_SELECTED
 
     async def check_settings(self) -> None:
         try:
@@ -77,25 +94,15 @@ class ServicePods(NodeList):
                 f"{self.source} has no EndpointSlice; set `kubernetes_service` to one that "
                 f"`kubectl -n {self._api.namespace()} get services` shows, and that has a selector"
             )
-        self._warn_of_other_port()
-
-    def _warn_of_other_port(self) -> None:
-        # It is no error, because a Service need not declare each port of its pods.
-        ports: set[int] = set()
-        for endpoint_slice in self._slices.values():
-            ports.update(declared.port for declared in endpoint_slice.ports or () if declared.port)
-        if ports and self._port not in ports:
-            self._say(
-                f"canary: `url` has port {self._port}, but {self.source} leads to port "
-                f"{', '.join(map(str, sorted(ports)))} of its pods; `url` needs the pods' own port"
-            )
+        if warning := self._ports.warning(self._slices.values()):
+            self._say(f"canary: {self.source} {warning}")
 
     @property
     def is_outdated(self) -> bool:
         return self._is_failing
 
     def error_without_nodes(self) -> Unreachable:
-        return Unreachable(self.empty_text, code=NO_POD_READY)
+        return Unreachable(self.empty_text, code=self.empty_code)
 
     def _error_without_answer(self, error: SourceFailed | None) -> DriverError:
         return NodeLeft(str(error or "the Kubernetes API does not answer"))
@@ -131,36 +138,41 @@ class ServicePods(NodeList):
             self._slices.pop(changed.metadata.name, None)
         else:
             self._slices[changed.metadata.name] = changed
-        self._note_answer(self._ready_pods())
+        self._note_answer(self._serving_pods())
 
-    def _ready_pods(self) -> Answer:
-        """Return the pods of one IP family, because a pod may have an address of each."""
-        if self._ip_version:
-            return _ready_in(self._slices.values(), self._ip_version)
-        preferred, fallback = (6, 4) if self._api.prefers_ipv6 else (4, 6)
-        return _ready_in(self._slices.values(), preferred) or _ready_in(self._slices.values(), fallback)
+    def _serving_pods(self) -> Answer:
+        """Return the pods that get new connections, by the rule of kube-proxy's `CategorizeEndpoints`.
+
+        They are of one IP family, because a pod may have an address of each.
+        """
+        preferred_first = (6, 4) if self._api.prefers_ipv6 else (4, 6)
+        for is_used in (_is_ready, _serves_while_terminating):
+            for ip_version in (self._ip_version,) if self._ip_version else preferred_first:
+                if pods := self._pods(is_used, ip_version):
+                    return pods
+        return {}
+
+    def _pods(self, is_used: Callable[[Conditions], bool], ip_version: int) -> Answer:
+        """Return pods by address. A pod may be in two slices for a moment, and counts once."""
+        pods: dict[str, Pod] = {}
+        for endpoint_slice in self._slices.values():
+            port = self._ports.of(endpoint_slice)
+            for endpoint in endpoint_slice.endpoints or ():
+                address = next(iter(endpoint.addresses), "")  # only the first has a meaning
+                if is_used(endpoint.conditions or Conditions()) and _version_of(address) == ip_version:
+                    pod = _pod_of(endpoint, port)
+                    if pod.name or address not in pods:
+                        pods[address] = pod
+        return pods
 
 
-def _ready_in(slices: Iterable[EndpointSlice], ip_version: int) -> Answer:
-    """Return the ready pods' names by address. A pod may be in two slices for a moment, and counts once."""
-    pods: dict[str, str] = {}
-    for endpoint_slice in slices:
-        for endpoint in endpoint_slice.endpoints or ():
-            # Only the first address of an endpoint has a meaning.
-            if (
-                _is_ready(endpoint)
-                and endpoint.addresses
-                and _version_of(endpoint.addresses[0]) == ip_version
-            ):
-                address = endpoint.addresses[0]
-                pods[address] = _pod_name(endpoint) or pods.get(address, "")
-    return pods
-
-
-def _is_ready(endpoint: Endpoint) -> bool:
+def _is_ready(conditions: Conditions) -> bool:
     # With `publishNotReadyAddresses`, `ready` is always true, and only the other two show the pod's state.
-    conditions = endpoint.conditions or Conditions()
     return conditions.ready is not False and conditions.serving is not False and not conditions.terminating
+
+
+def _serves_while_terminating(conditions: Conditions) -> bool:
+    return conditions.serving is not False and bool(conditions.terminating)
 
 
 def _version_of(address: str) -> int:
@@ -171,8 +183,8 @@ def _version_of(address: str) -> int:
         return 0
 
 
-def _pod_name(endpoint: Endpoint) -> str:
+def _pod_of(endpoint: Endpoint, port: int) -> Pod:
     target = endpoint.target_ref
     if target is None or target.kind != "Pod":
-        return ""
-    return clean_text(target.name, POD_CHARS_MAX)
+        return Pod(port=port)
+    return Pod(clean_text(target.name, POD_CHARS_MAX), target.uid[:POD_CHARS_MAX], port)

@@ -69,7 +69,7 @@ class Rollout:
         """Return the addresses that accept a connection."""
         serving = set()
         for node_list, address in nodes:
-            _, port = address_of(self.urls[node_list])
+            port = node_list.nodes.pod_at(address).port or address_of(self.urls[node_list])[1]
             with trio.move_on_after(ASK_EVERY_S), suppress(OSError):
                 async with await node_list.network.dial(address, port):
                     serving.add(address)

@@ -29,14 +29,22 @@ from canary.drivers import (
     Accepted,
     Driver,
     Found,
+    NodeLeft,
 )
 from canary.drivers.driver import as_direct
-from canary.drivers.net.pinning import PIN, Pin
+from canary.drivers.net.pinning import PIN
 from canary.drivers.probes import Performed, ProbeDriver
 from canary.events import UNKNOWN, Canary
-from canary.fleet.nodes.failures import failures_of_node, raise_if_left
+from canary.fleet.nodes.failures import (
+    MOVES,
+    failures_of_node,
+    is_by_session,
+    is_closed_to_calls,
+    raise_if_left,
+)
 from canary.fleet.nodes.node_list import NodeList
 from canary.fleet.nodes.preparing_node import Preparation
+from canary.fleet.nodes.replica_sets import build_of
 from canary.fleet.nodes.session_opening import handle_failed_attempt, open_session
 from canary.fleet.nodes.sessions import Occupants, RoutedHeartbeats, RoutedSignals
 from canary.fleet.nodes.wrapper import DriverWrapper
@@ -52,6 +60,7 @@ class RoutedDriver(DriverWrapper):
         occupants: those of each seat, by `Canary.region` and `Canary.entry`.
         host: the host name in the shard's URL, whose connections are pinned. The default is the source of
             `node_list`, which is right only if that is the same name.
+        compared_builds: those of a gate. One that is a ReplicaSet counts as the build of its pods.
     """
 
     def __init__(
@@ -60,10 +69,12 @@ class RoutedDriver(DriverWrapper):
         node_list: NodeList,
         occupants: Mapping[tuple[str, str], Occupants],
         host: str = "",
+        compared_builds: Sequence[str] = (),
     ) -> None:
         super().__init__(driver)
         self._host = host or node_list.source
         self._node_list = node_list
+        self._compared_builds = compared_builds
         self._occupants = occupants
         self._preparation = Preparation(node_list)
 
@@ -79,7 +90,7 @@ class RoutedDriver(DriverWrapper):
 
     @contextmanager
     def _pinning(self, address: str) -> Iterator[None]:
-        token = PIN.set(Pin(self._host, address))
+        token = PIN.set(self._node_list.pin(self._host, address))
         try:
             yield
         finally:
@@ -109,29 +120,36 @@ class RoutedDriver(DriverWrapper):
         await self._node_list.wait_known()
         user = users if isinstance(users, Canary) else users[0]
         occupants = self._update_seat_of(user)
-        address = occupants.address_of(user)
-        # A seat stays on a faulty node even after that has left the list. Its failures there must still
-        # count, so they do not become NodeLeft.
-        stays_unlisted = address == occupants.seat.address and address not in self._node_list.addresses
+        seat, own_address = occupants.seat, occupants.address_of(user)
+        is_unlisted_seat = own_address == seat.address and own_address not in self._node_list.addresses
+        # The users of a draining node keep their sessions, and their HTTP calls go to other nodes.
+        is_diverted = is_unlisted_seat and seat.is_closed_to_calls
+        address = occupants.seating.any_listed_address() if is_diverted else own_address
         try:
             with self._pinning(address):
                 result = await method(users, *arguments)
         except Exception as error:  # it may be a group, and is raised again
+            if is_diverted and failures_of_node(error):  # it would count at the node of the session
+                raise NodeLeft(MOVES) from error
             if occupants.owner_of(user) and failures_of_node(error):
                 self._node_list.note_failure(address)
-            if not stays_unlisted:
-                await raise_if_left(error, self._node_list, address)
+            if is_unlisted_seat and is_closed_to_calls(error):
+                seat.is_closed_to_calls = True
+            elif is_unlisted_seat and (seat.is_on_faulty_node(trio.current_time()) or is_by_session(error)):
+                raise  # the users who stay on that node meet this failure too
+            await raise_if_left(error, self._node_list, address)
             raise
         if isinstance(result, Accepted | Found | Performed):
-            node = self._answering_node(result.node, address)
-            return result if node == result.node else replace(result, node=node)
+            result = replace(result, node=self._answering_node(result.node, address))
+        if isinstance(result, Accepted | Performed) and self._compared_builds:
+            return replace(result, build=build_of(result.node, result.build, self._compared_builds))
         if isinstance(result, str):  # `has_all` returns a node
             return self._answering_node(result, address)
         return result
 
     def _answering_node(self, reported: str, address: str) -> str:
         """Return the name of the answering node: its pod's, else the `reported` one, else the list's."""
-        if reported == UNKNOWN or self._node_list.nodes.pod_at(address):
+        if reported == UNKNOWN or self._node_list.nodes.pod_at(address).name:
             return self._node_list.node_at(address)
         return reported
 
@@ -154,6 +172,7 @@ class RoutedDriver(DriverWrapper):
                     handle_failed_attempt(error, owner, self._update_seat_of(owner), self._node_list, address)
                 raise
             session = RoutedHeartbeats(as_direct(opened), canary, self._node_list, address)
+            session.build = build_of(session.node, session.build, self._compared_builds)
             # A pod may report its name only when a client joins a channel, which an outsider never does. Its
             # session then takes the name that is known for the address, and does not overwrite that.
             can_name_node = canary.member or opened.node != UNKNOWN
@@ -178,5 +197,6 @@ class RoutedDriver(DriverWrapper):
             stack.enter_context(self._pinning(address))
             opened = await open_session(stack, opening, self._node_list, address)
             session = RoutedSignals(opened, user, self._node_list, address)
+            session.build = build_of(session.node, session.build, self._compared_builds)
             stack.enter_context(occupants.including(session))
             yield session

@@ -37,12 +37,21 @@ class Seat:
     failures: int = 0
     """The failed deliveries, calls and probes in which it has taken part on this address."""
     failed_at: float = -inf
+    unlisted_at: float = inf
+    """When its address left the list. inf while it is listed."""
+    is_closed_to_calls: bool = False
+    """True if its node has left the list, and accepts no further HTTP call."""
 
     def move(self, address: str, now: float) -> None:
         self.address = address
         self.arrived_at = now
         self.state = SeatState.MOVING
         self.failures = 0
+        self.note_listed(True, now)
+
+    def note_listed(self, is_listed: bool, now: float) -> None:
+        self.unlisted_at = inf if is_listed else min(self.unlisted_at, now)
+        self.is_closed_to_calls &= not is_listed
 
     def note_failure(self, at: float) -> None:
         self.failures = self.recent_failures(at) + 1

@@ -4,8 +4,9 @@ A *seat* is a group of clients that change their node together: a canary, its ou
 region has a fixed number of *planned* seats, one for each of `Shard.entries`. The *reserve* adds seats while
 there are more nodes than that. The rules, in this order:
 
-1.  A seat whose address has left the list goes to the address with the fewest seats. On a faulty node it
-    stays while it has a session, because the node's users do too. One seat is always on a listed address.
+1.  A seat whose address has left the list stays while it has its session, because the node's users do too.
+    On a node that is not faulty it only *lingers*, for `linger_s`. It then goes to the address with the
+    fewest seats. One planned seat is always on a listed address. If seats are scarce, only one lingers.
 2.  No address has two seats more than another.
 3.  With more addresses than seats, the seats take turns: quickly while an address has never had one, and else
     once in `turn_s`.
@@ -25,7 +26,7 @@ from random import Random
 from typing import NamedTuple
 
 from canary.fleet.nodes.next_seat import next_to_move
-from canary.fleet.nodes.seat import Seat
+from canary.fleet.nodes.seat import Seat, SeatState
 
 MIN_STAY_S = 8.0
 """The shortest stay on a node before a turn.
@@ -33,7 +34,17 @@ MIN_STAY_S = 8.0
 It is long enough for a heartbeat that is lost there to become overdue, which keeps the seat on the node. It
 is short enough for three canaries to reach twelve new nodes in 30 s."""
 
+LINGER_S = 180.0
+"""The default of `Stays.linger_s`. A deploy that waits for zero connections takes this much longer."""
+
 NEVER = -inf
+
+
+class Stays(NamedTuple):
+    turn_s: float
+    """How long a seat stays on a node before a regular turn. inf: the seats take no turns."""
+    linger_s: float = 0.0
+    """How long it stays on a node that has left the list, and is not faulty."""
 
 
 class _AddressRank(NamedTuple):
@@ -47,15 +58,17 @@ class _AddressRank(NamedTuple):
 
 
 class Seating:
-    """The planned seats of one region on one shard. With an infinite `turn_s` they take no turns.
+    """The planned seats of one region on one shard.
 
     The seats of the reserve are not among `seats`. The methods for rule 4 get those in service as
     `reserve`.
     """
 
-    def __init__(self, seats: Sequence[Seat], turn_s: float, random: Random) -> None:
+    def __init__(self, seats: Sequence[Seat], stays: Stays, random: Random) -> None:
+        self.reserve_size = 0
+        """How many seats the reserve can have now. The caller sets it."""
         self._seats = seats
-        self._turn_s = turn_s
+        self._turn_s, self._linger_s = stays
         self._random = random
         self._addresses: tuple[str, ...] = ()
         self._vacated_at: dict[str, float] = {}
@@ -64,6 +77,12 @@ class Seating:
         """The addresses that were not in the first list, and have not had a planned seat."""
         self._reserve_addresses: set[str] = set()
         """Where the seats of the reserve were at the last call of `move_reserve`."""
+
+    @property
+    def unlisted_seats(self) -> int:
+        """The number of seats, with those of the reserve, on addresses that have left the list."""
+        addresses = (*(seat.address for seat in self._seats), *self._reserve_addresses)
+        return sum(not self._is_listed(address) for address in addresses if address)
 
     def keep_failures(self, now: float) -> None:
         """Keep the seats with recent failures on their listed addresses for another FAILURES_KEPT_S.
@@ -81,9 +100,12 @@ class Seating:
         unlisted = [seat for seat in self._seats if seat.address not in addresses]
         if addresses != self._addresses:
             self._take_addresses(addresses, now)
+            for seat in self._seats:
+                seat.note_listed(seat not in unlisted, now)
         elif not unlisted:
             return
-        staying = self._seats_that_stay(unlisted, now)
+        # One planned seat must be left for a listed address: it has probers, and its first attempt counts.
+        staying = self._seats_that_stay(unlisted, [], now)[: len(self._seats) - 1]
         for seat in unlisted:
             if seat not in staying:
                 self._move(seat, now)
@@ -91,15 +113,24 @@ class Seating:
         while crowded := self._crowded_seats():
             self._move(min(crowded, key=lambda seat: seat.recent_failures(now)), now)
 
-    def _seats_that_stay(self, unlisted: Sequence[Seat], now: float) -> list[Seat]:
-        """Return those of `unlisted` that stay on their addresses, because their nodes are faulty.
+    def _seats_that_stay(self, unlisted: Sequence[Seat], others: Sequence[Seat], now: float) -> list[Seat]:
+        """Return those of `unlisted` that may stay on their addresses, the most important first.
 
-        One planned seat must be left for a listed address. So with three planned seats, at most the two with
-        the most failures stay. With a single one, no seat stays, not even one of the reserve.
+        `others` are the further seats that stay on unlisted addresses. If the region has a single planned
+        seat, none stays, not even one of the reserve.
         """
+        if len(self._seats) == 1:
+            return []
         faulty = [seat for seat in unlisted if seat.is_on_faulty_node(now)]
-        most_that_stay = len(self._seats) - 1
-        return sorted(faulty, key=lambda seat: -seat.failures)[:most_that_stay]
+        staying = sorted(faulty, key=lambda seat: -seat.failures)
+        spare_seats = max(len(self._seats) + self.reserve_size - len(self._addresses), 1)
+        # Those with failures come first, and then the latest, whose node still has most users.
+        for seat in sorted(unlisted, key=lambda seat: (-seat.recent_failures(now), -seat.unlisted_at)):
+            taken = [other.address for other in (*others, *staying)]
+            may_linger = seat.state is SeatState.CONNECTED and now < seat.unlisted_at + self._linger_s
+            if may_linger and seat.address not in taken and len(taken) < spare_seats:
+                staying.append(seat)
+        return staying
 
     def _take_addresses(self, addresses: tuple[str, ...], now: float) -> None:
         if self._addresses:
@@ -136,9 +167,13 @@ class Seating:
         while True:
             stay_s = MIN_STAY_S + send_wait_s if self._has_untested_address() else self._turn_s
             seat = next_to_move(self._seats, self._addresses, stay_s, now)
-            if seat is None:
+            if seat is None or (seat.state is SeatState.FAILING and not self._has_address_to_search()):
                 return
             self._move(seat, now)
+
+    def _has_address_to_search(self) -> bool:
+        """Return True if a listed address has no seat, not even of the reserve."""
+        return not self._reserve_addresses.union(self._seats_per_address()).issuperset(self._addresses)
 
     def _has_untested_address(self) -> bool:
         """Return True if a listed address has never had a planned seat."""
@@ -153,12 +188,21 @@ class Seating:
         Such a seat goes to a vacant address. Without one, a seat on a listed address is not needed, and a
         seat on an unlisted address goes to any listed one.
         """
+        for seat in reserve:
+            seat.note_listed(self._is_listed(seat.address), now)
+        unlisted = [seat for seat in reserve if not self._is_listed(seat.address)]
+        planned_unlisted = [seat for seat in self._seats if not self._is_listed(seat.address)]
+        staying = self._seats_that_stay(unlisted, planned_unlisted, now)
         taken = set(self._seats_per_address())
         surplus = []
         # Of two seats on one address, the first one takes it. That is the one with more failures.
         for seat in sorted(reserve, key=lambda seat: -seat.recent_failures(now)):
-            if not self._is_useful(seat, taken, now):
-                if self.vacant(reserve) or not self._is_listed(seat.address):
+            if seat in unlisted:
+                is_useful = seat in staying
+            else:
+                is_useful = seat.address not in taken or seat.recent_failures(now) > 0
+            if not is_useful:
+                if self.vacant(reserve) or seat in unlisted:
                     self.place_reserve(seat, reserve, now)
                 else:
                     surplus.append(seat)
@@ -166,15 +210,8 @@ class Seating:
         self._reserve_addresses = {seat.address for seat in reserve}
         return surplus
 
-    def _is_useful(self, seat: Seat, taken: set[str], now: float) -> bool:
-        """Return True if a seat of the reserve is to stay where it is.
-
-        On a listed address, that is so if no other seat has `taken` it, or if this one has met failures
-        there. On an unlisted one, rule 1 decides.
-        """
-        if not self._is_listed(seat.address):
-            return bool(self._seats_that_stay([seat], now))
-        return seat.address not in taken or seat.recent_failures(now) > 0
+    def any_listed_address(self) -> str:
+        return self._random.choice(self._addresses)
 
     def vacant(self, reserve: Sequence[Seat]) -> list[str]:
         taken = {seat.address for seat in (*self._seats, *reserve)}

@@ -8,7 +8,6 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any
 
 from canary.drivers import AttachError, NodeLeft, OwnFault, Unreachable
-from canary.drivers.codes import NO_POD_READY
 from canary.events import Canary
 from canary.fleet.nodes.failures import MOVES, failures_of_node, raise_if_in_doubt, raise_if_left
 from canary.fleet.nodes.node_list import NodeList
@@ -24,14 +23,14 @@ async def open_session(
     Raises NodeLeft if it fails at a node that has left the list, or may have.
     """
     if node_list.is_empty:  # its nodes may still answer, but users are not led to them
-        raise Unreachable(node_list.empty_text, code=NO_POD_READY)
+        raise Unreachable(node_list.empty_text, code=node_list.empty_code)
     try:
         return await stack.enter_async_context(opening)
     except Exception as error:  # it may be a group, and is raised again
         await raise_if_left(error, node_list, address)
         raise_if_in_doubt(error, node_list, address)
         for failure in failures_of_node(error):
-            failure.add_address(node_list.nodes.pod_at(address) or address)
+            failure.add_address(node_list.nodes.pod_at(address).name or address)
         raise
 
 

@@ -21,7 +21,6 @@ from canary.drivers import (
     Receipt,
     SessionEnded,
 )
-from canary.drivers.codes import NO_POD_READY
 from canary.drivers.probes import IdleSession, ProbeSession, QuietSession, Signal
 from canary.drivers.silence import ON_SILENCE, OnSilence, SessionSilent
 from canary.events import UNKNOWN, Canary, CanaryName
@@ -45,9 +44,8 @@ class RoutedSession:
         self.is_silent = False
         self.opened_at = trio.current_time()
         self.pod = node_list.nodes.pod_at(address)
-        """Empty if the source of the nodes names no pods."""
         reported_node = address if session.node == UNKNOWN else session.node
-        self.node = self.pod or reported_node
+        self.node = self.pod.name or reported_node
         self.build = session.build
         self.connection = session.connection
         self._session = session
@@ -61,7 +59,7 @@ class RoutedSession:
     @property
     def is_displaced(self) -> bool:
         """Whether another pod has got its address."""
-        return self.pod != self._node_list.nodes.pod_at(self.address)
+        return not self.pod.is_same(self._node_list.nodes.pod_at(self.address))
 
     def end(self) -> None:
         """Make the reader raise NodeLeft, or SessionEnded if no node is listed."""
@@ -83,7 +81,7 @@ class RoutedSession:
             raise
         # `end` has cancelled the reading.
         if self._node_list.is_empty:
-            raise SessionEnded(self._node_list.empty_text, code=NO_POD_READY)
+            raise SessionEnded(self._node_list.empty_text, code=self._node_list.empty_code)
         raise NodeLeft(MOVES)
 
 

@@ -1,11 +1,13 @@
 """Chooses the source that lists the nodes of a shard."""
 
 from collections.abc import Callable
+from urllib.parse import urlsplit
 
 import trio
 
 from canary.config import Shard
 from canary.drivers import Unreachable
+from canary.drivers.net.pinning import Pin
 from canary.drivers.network import DIAL_S, PORTS, Network, address_of
 from canary.fleet.nodes.name import NodeName
 from canary.fleet.nodes.node_list import NodeList, SourceFailed
@@ -23,8 +25,8 @@ def node_list_of(shard: Shard, network: Network, say: Callable[[str], None], is_
     return NodeName(shard.nodes_host, network, say, is_check, shard.ip_version)
 
 
-async def listed_addresses(shard: Shard, network: Network) -> list[str]:
-    """Ask once for the addresses of the nodes, sorted.
+async def listed_pins(shard: Shard, network: Network) -> list[Pin]:
+    """Ask once for the nodes, and return for each what leads the shard's connections there.
 
     Raises Unreachable if there are none now, and another UserError if the operator must correct something.
     """
@@ -37,5 +39,6 @@ async def listed_addresses(shard: Shard, network: Network) -> list[str]:
             raise Unreachable(str(error)) from error
         if not answer:
             raise node_list.error_without_nodes()
-        return sorted(answer)
+        host = urlsplit(shard.entries[0].url).hostname or ""
+        return [node_list.pin(host, address, answer[address]) for address in sorted(answer)]
     raise Unreachable(f"{node_list.source} has not listed its nodes within {DIAL_S:g} s")

@@ -34,6 +34,7 @@ from canary.events import (
     Kind,
     Live,
     Looked,
+    NodesListed,
     NodesReached,
     Oracle,
     PathMeasured,
@@ -309,6 +310,8 @@ class Ledger:
                     self._arrivals.overloaded_at = at
             case NodesReached():
                 self._sessions.rollouts[fact.shard].min_nodes = fact.min_nodes
+            case NodesListed():
+                self._sessions.rollouts[fact.shard].forget(fact.replaced)
             case PathMeasured():
                 self._entries.round_trips.observe(fact)
             case Resumed(heartbeat, at):

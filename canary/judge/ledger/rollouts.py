@@ -8,6 +8,7 @@ An end is explained if it belongs to the *first stop* of its node and build. If 
 sessions again later in the series, it is crashing, and those ends count.
 """
 
+from collections.abc import Collection
 from math import inf
 
 from canary.bounded import put_bounded
@@ -45,6 +46,10 @@ class Rollouts:
             first_at = self._note_stop(node, build, at)
             is_first_stop = at < first_at + STOP_S
         return is_first_stop and ALWAYS_COUNTED < ends <= NODES_MAX
+
+    def forget(self, nodes: Collection[str]) -> None:
+        """Forget the stops of these names, which new nodes have taken over."""
+        self._stops = {key: times for key, times in self._stops.items() if key[0] not in nodes}
 
     def _count_end(self, canary: CanaryName, at: float) -> int:
         """Add an end to the canary's series, and return the length of that."""

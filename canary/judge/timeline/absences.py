@@ -12,7 +12,7 @@ failure cannot name it. This module names it instead:
 from collections.abc import Collection
 from math import inf
 
-from canary.events import UNKNOWN, CanaryName, FailureRecord, LostNode, Outage
+from canary.events import UNKNOWN, CanaryName, ErrorClass, FailureRecord, LostNode, Outage
 from canary.judge.place.evident import nodes_in
 from canary.judge.timeline.timeline import Gap, Timeline
 from canary.judge.turns import SPREAD_S
@@ -121,8 +121,12 @@ def _outage(timeline: Timeline, shard: str, now: float) -> Outage | None:
         return None
     # A load balancer chooses the node of each attempt, so a failed one shows nothing about the last node.
     named = set() if shard in timeline.balanced else nodes - {UNKNOWN}
+    last_errors = (timeline.last_gaps[canary].last.code for canary in absent)
+    if any(code and code.error_class is ErrorClass.NO_POD_SELECTED for code in last_errors):
+        named = set()  # the pods may work
     down = tuple(sorted(named - up))
     if up and not down:  # some canaries are absent, but no node can be named for that
         return None
     is_silent = all(timeline.last_gaps[canary].last.is_silent for canary in absent)
-    return Outage(shard, down, len(named), is_total=not up, is_silent=is_silent)
+    count = len({*down, *timeline.lives.listed(shard)} if timeline.lives.listed(shard) else named)
+    return Outage(shard, down, count, is_total=not up, is_silent=is_silent)

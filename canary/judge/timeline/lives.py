@@ -1,4 +1,4 @@
-"""Records when each named node has joined its shard, restarted or left. `rollouts.py` reads these `changes`.
+"""Records when each named node has joined, was replaced, restarted or left, for `rollouts.py`.
 
 A node that canary meets for the first time may have been there all along. Whether it has joined depends on
 how canary finds the nodes of the shard:
@@ -9,7 +9,7 @@ how canary finds the nodes of the shard:
                                 chance does not explain that (`count_sample`)
 
 A node has restarted if it runs again after it had stopped. A closed session is not always a stop: see
-`note_closed` and `note_failed_attempt`.
+`note_closed` and `note_failed_attempt`. It was replaced if a list reports a new node with its name.
 """
 
 from collections import Counter, defaultdict
@@ -22,6 +22,8 @@ from canary.events import NodeChange, NodeEvent, NodesListed
 
 NODES_KEPT = 1000
 """A shard may report new node names without end."""
+
+REPLACEMENTS_KEPT = 4
 
 MISSED_CHANCE = 0.01
 """The nodes behind one address are known if a further one would have been missed with at most this chance."""
@@ -37,8 +39,13 @@ class _Life:
     met_at: float = inf
     """When a canary first reached the node, or tried to."""
     listed_at: float = inf
-    """When a list first reported that it has joined."""
+    """When it was first in a list."""
+    was_listed: bool = False
     has_joined: bool = False
+    has_joined_earlier: bool = False
+    """True if it may have joined well before `seen_at`."""
+    replacements: tuple[NodeChange, ...] = ()
+    """The latest times at which a new node has taken over the name."""
     restarted_at: float = -inf
     closed_at: float = inf
     """When it ended its last session, if it has not opened one since."""
@@ -47,11 +54,18 @@ class _Life:
     last_closed_at: float = -inf
     """As `closed_at`, but a new session does not reset it."""
     unlisted_at: float = inf
-    """When it left the list of nodes, if it has not run since."""
+    """When it left the list of nodes, if it has not been listed since."""
+    has_left_earlier: bool = False
+    """True if it may have left well before `unlisted_at`."""
 
     @property
     def seen_at(self) -> float:
         return min(self.met_at, self.listed_at)
+
+    @property
+    def was_in_first_list(self) -> bool:
+        """That may be the last list of the run before, whose other nodes are reported only as left."""
+        return not self.has_joined and (self.was_listed or self.unlisted_at < inf)
 
 
 class NodeLives:
@@ -63,27 +77,48 @@ class NodeLives:
         """By shard and node."""
         self._listed: dict[str, set[str]] = {}
         """The present list of each shard that has one."""
+        self.with_pods: set[str] = set()
+        """The shards whose nodes have the names of their pods."""
         self._samples = Counter[str]()
         """How often the load balancer of each shard has chosen a node. Other shards are not in it."""
         self._known_shards: set[str] = set()
         """The shards behind one address whose nodes are all known."""
 
     def note_list(self, listing: NodesListed) -> None:
+        shard, lives = listing.shard, self._lives[listing.shard]
+        if listing.are_pods:
+            self.with_pods.add(shard)
+        dropped = self._listed.get(shard, set()).difference(listing.listed)
         # With DNS, a node is listed by its address until it reports a name. The address is no further node.
         # Such an address disappears from the list without being reported as `left`.
-        renamed = self._listed.get(listing.shard, set()).difference(listing.listed, listing.left)
-        lives = self._lives[listing.shard]
-        for node in renamed & lives.keys():
+        for node in dropped.difference(listing.left) & lives.keys():
             if lives[node].met_at == inf:
                 del lives[node]
-        self._listed[listing.shard] = set(listing.listed)
-        for node in listing.joined:
-            life = self._life(listing.shard, node)
-            life.has_joined = True
-            life.listed_at = min(life.listed_at, listing.at)
-        for node in listing.left:
-            life = self._life(listing.shard, node)
-            life.unlisted_at = min(life.unlisted_at, listing.at)
+        self._listed[shard] = set(listing.listed)
+        for node in listing.listed:
+            self._note_listed(node, listing)
+        for node in sorted({*(dropped & lives.keys()), *listing.left}):
+            life = self._life(shard, node)
+            if life.unlisted_at == inf:
+                life.unlisted_at, life.has_left_earlier = listing.at, listing.is_late
+
+    def _note_listed(self, node: str, listing: NodesListed) -> None:
+        life = self._life(listing.shard, node)
+        if node in listing.replaced:
+            wall = listing.at + self._wall_offset_s
+            change = NodeChange(listing.shard, node, NodeEvent.REPLACED, wall, listing.is_late)
+            life.replacements = (*life.replacements, change)[-REPLACEMENTS_KEPT:]
+            # The stop was that of the node before.
+            life.has_stopped, life.restarted_at = False, -inf
+        elif node in listing.joined and not life.was_listed:
+            life.has_joined, life.has_joined_earlier = True, listing.is_late
+        life.was_listed = True
+        life.listed_at = min(life.listed_at, listing.at)
+        life.unlisted_at = inf
+
+    def listed(self, shard: str) -> Collection[str]:
+        """Return the nodes in the shard's list. There are none if it has no list."""
+        return self._listed.get(shard, ())
 
     def note_answer(self, shard: str, node: str, at: float) -> None:
         """Record that this node has answered a call or opened a session behind a load balancer."""
@@ -142,19 +177,27 @@ class NodeLives:
         return node in self._lives[shard] and self._lives[shard][node].closed_at < inf
 
     def older_nodes(self, shard: str, before_wall: float) -> list[str]:
-        """Return the nodes that canary had seen before this time."""
-        lives = self._lives[shard].items()
-        return [node for node, life in lives if life.seen_at + self._wall_offset_s < before_wall]
+        """Return the nodes that were there before this time, or before canary."""
+        return [
+            node
+            for node, life in self._lives[shard].items()
+            if life.was_in_first_list or life.seen_at + self._wall_offset_s < before_wall
+        ]
 
     def changes(self, shard: str) -> Iterator[NodeChange]:
-        """Yield the last change of each kind for each node, in no order."""
+        """Yield the replacements of each node, and its last change of each other kind, in no order."""
+        offset_s = self._wall_offset_s
         for node, life in self._lives[shard].items():
             if life.has_joined:
-                yield NodeChange(shard, node, NodeEvent.JOINED, life.seen_at + self._wall_offset_s)
+                yield NodeChange(
+                    shard, node, NodeEvent.JOINED, life.seen_at + offset_s, life.has_joined_earlier
+                )
+            yield from life.replacements
             if life.restarted_at > -inf:
-                yield NodeChange(shard, node, NodeEvent.RESTARTED, life.restarted_at + self._wall_offset_s)
+                yield NodeChange(shard, node, NodeEvent.RESTARTED, life.restarted_at + offset_s)
             if (left_at := self._left_at(shard, life)) < inf:
-                yield NodeChange(shard, node, NodeEvent.LEFT, left_at + self._wall_offset_s)
+                is_late = life.has_left_earlier and left_at == life.unlisted_at
+                yield NodeChange(shard, node, NodeEvent.LEFT, left_at + offset_s, is_late)
 
     def _left_at(self, shard: str, life: _Life) -> float:
         if life.unlisted_at < inf:
@@ -171,7 +214,7 @@ class NodeLives:
         if life.has_stopped:
             life.restarted_at = at
         life.has_stopped = False
-        life.closed_at = life.unlisted_at = inf
+        life.closed_at = inf
 
     def _meet(self, shard: str, node: str, at: float, is_new: bool) -> _Life:
         life = self._life(shard, node)

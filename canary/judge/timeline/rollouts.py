@@ -1,4 +1,4 @@
-"""Finds the rollout before a failure: nodes that joined, restarted or left, although no build has changed.
+"""Finds the rollout before a failure: nodes that have changed, although no build has.
 
 Most bad deploys change only a setting. `deploys.py` finds those that bring a new build.
 
@@ -9,7 +9,7 @@ Most bad deploys change only a setting. `deploys.py` finds those that bring a ne
     suspect   the failed tests have used the new nodes. Alerts advise undoing it. It stays suspect
     undone    the nodes that it has started are gone again
 
-A *start* is a change in which a node has joined or restarted. Such a node is *new*.
+A *start* is a change in which a node has joined, was replaced or has restarted. Such a node is *new*.
 """
 
 import re
@@ -48,6 +48,8 @@ _SAFE = "[bcdfghjklmnpqrstvwxz2456789]"
 _POD_NAME = re.compile(rf"(?P<replica_set>.+-{_SAFE}{{6,10}})-{_SAFE}{{5}}")
 """A Deployment's name, the hash of its template, and a random suffix. The alphabet is that of
 `SafeEncodeString` and `String` in k8s.io/apimachinery/pkg/util/rand."""
+
+_STATEFUL_POD_NAME = re.compile(r"(?P<stateful_set>.+)-\d+")
 
 Path = tuple[str, str]
 """The nodes of a test's sender and receiver."""
@@ -167,7 +169,7 @@ def _may_be_cause(change: NodeChange, failure: FailureRecord, failed_nodes: Coll
     if change.event is NodeEvent.RESTARTED:
         # If the failure is that a node keeps closing sessions (`DETACHED`), it only seems to restart.
         return failure.kind is not Kind.DETACHED and change.wall <= failure.onset_wall + STOP_TO_FAILURE_S
-    # The node has joined. DNS or a load balancer may lead canary to it only after the onset. So if failed
+    # The node is new. DNS or a load balancer may lead canary to it only after the onset. So if failed
     # tests have used it, it need only have been seen by the time that the incident opened.
     if change.node in failed_nodes:
         return change.wall <= failure.opened_wall + AFTER_S
@@ -180,6 +182,9 @@ def _rollout_from(timeline: Timeline, changes: Sequence[NodeChange]) -> NodeRoll
     If the pod that joined last is of a ReplicaSet that no older node had, the rollout names that ReplicaSet.
     Starts before its first pod are then left out.
     """
+    last_start = next((change for change in reversed(changes) if change.is_start), None)
+    if last_start and last_start.event is NodeEvent.REPLACED:
+        return _rollout_of_replacements(timeline, changes, last_start)
     joins = [change for change in changes if change.event is NodeEvent.JOINED]
     replica_set = replica_set_of(joins[-1].node) if joins else ""
     if replica_set:
@@ -191,16 +196,37 @@ def _rollout_from(timeline: Timeline, changes: Sequence[NodeChange]) -> NodeRoll
     return NodeRollout(tuple(changes[-NODES_MAX:]))
 
 
-def _is_undone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[NodeChange]) -> bool:
-    """Return True if each node that the rollout has started is gone, or has restarted since.
+def _rollout_of_replacements(
+    timeline: Timeline, changes: Sequence[NodeChange], last: NodeChange
+) -> NodeRollout:
+    """Return the rollout that ends with the replacement `last`, without the starts of an earlier one."""
+    first_wall = _first_pass(changes[::-1])[-1].wall
+    own = [change for change in changes if not change.is_start or change.wall >= first_wall]
+    name = _STATEFUL_POD_NAME.fullmatch(last.node) if last.shard in timeline.lives.with_pods else None
+    return NodeRollout(tuple(own[-NODES_MAX:]), stateful_set=name["stateful_set"] if name else "")
 
-    These are the nodes of `rollout.starts`, and the later pods of its ReplicaSet. Other later nodes in
-    `all_starts` may be those of the rollback.
+
+def _first_pass(changes: Sequence[NodeChange]) -> list[NodeChange]:
+    """Return the replacements up to the first node that is replaced again. A rollout replaces each once."""
+    by_node: dict[str, NodeChange] = {}
+    for change in changes:
+        if change.event is NodeEvent.REPLACED and by_node.setdefault(change.node, change) is not change:
+            break
+    return list(by_node.values())
+
+
+def _is_undone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[NodeChange]) -> bool:
+    """Return True if each node that the rollout has started is gone, or has started again since.
+
+    These are the nodes of `rollout.starts`, the later pods of its ReplicaSet, and its later replacements.
+    Other later nodes in `all_starts` may be those of the rollback.
     """
     own_starts = rollout.starts
     if rollout.replica_set:
         own_starts += [start for start in all_starts if replica_set_of(start.node) == rollout.replica_set]
-    restarts = [start for start in all_starts if start.event is NodeEvent.RESTARTED]
+    if any(start.event is NodeEvent.REPLACED for start in rollout.starts):
+        own_starts += _first_pass(all_starts)
+    restarts = [start for start in all_starts if start.event is not NodeEvent.JOINED]
     last_restart_wall = {restart.node: restart.wall for restart in restarts}
     for start in own_starts:
         has_restarted = start.node in last_restart_wall and last_restart_wall[start.node] > start.wall

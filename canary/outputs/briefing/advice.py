@@ -37,6 +37,7 @@ class Remedy(Word):
     RENEW_CERTIFICATE = "renew-certificate"
     CHECK_DNS = "check-dns"
     CHECK_PODS = "check-pods"
+    CHECK_SELECTOR = "check-selector"
     CHECK_WAY_IN = "check-way-in"
     CHECK_RATE_LIMIT = "check-rate-limit"
     SLOW_DOWN = "slow-down"

@@ -25,7 +25,8 @@ WORDS = {
     Remedy.TRY_ELSEWHERE: "try the chat from outside {names}, because dead machines look like a dead network",
     Remedy.RENEW_CERTIFICATE: "check the chat's certificate: its dates, names and issuer",
     Remedy.CHECK_DNS: "check the DNS records of the chat's name",
-    Remedy.CHECK_PODS: "check the chat's number of replicas, and the events and readiness checks of its pods",
+    Remedy.CHECK_PODS: "check the pods' number, events and readiness checks, and the Service's selector",
+    Remedy.CHECK_SELECTOR: "compare the Service's selector with the pods' labels, and check their number",
     Remedy.CHECK_WAY_IN: (
         "check the ingress or load balancer, and where it sends clients: "
         "in Kubernetes, the selector and `targetPort` of the Service"
@@ -67,7 +68,8 @@ def advice_text(advice: Advice | None, findings: Findings) -> str:
     rollout = findings.suspects.rollout
     if rollout and advice == Advice(Remedy.UNDO_ROLLOUT):
         otherwise = _advice_words(advice_without_rollout(findings, rollout), findings)
-        return one_line(f"Next: if that was a rollout, undo it. If not, {otherwise}.")
+        of_pods = f" of StatefulSet {rollout.stateful_set}" if rollout.stateful_set else ""
+        return one_line(f"Next: if that was a rollout{of_pods}, undo it. If not, {otherwise}.")
     return one_line(f"Next: {_advice_words(advice, findings)}.")
 
 

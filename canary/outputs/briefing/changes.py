@@ -7,7 +7,7 @@ relative to `since_wall`, when the present failure began.
 
 from collections.abc import Sequence
 
-from canary.events import UNKNOWN, Incident, NodeEvent
+from canary.events import UNKNOWN, Incident, NodeChange, NodeEvent
 from canary.judge.place.place import Place
 from canary.outputs.briefing.suspect_changes import deploys_at, suspects_of
 from canary.outputs.briefing.wordings import agreeing, names_text, sentences
@@ -19,6 +19,13 @@ BALANCED_VERBS = {
     NodeEvent.LEFT: "closed its connections",
 }
 """Behind a load balancer, canary sees only that much of a change."""
+
+LATE_VERBS = {
+    NodeEvent.JOINED: "is new, and was first seen",
+    NodeEvent.REPLACED: "was replaced, which was first seen",
+    NodeEvent.LEFT: "has left, which was first seen",
+}
+"""For a change whose own time is not known."""
 
 
 def changed_text(incident: Incident, place: Place) -> str:
@@ -52,12 +59,18 @@ def _rollout_text(incident: Incident) -> str:
     texts = [f"ReplicaSet {rollout.replica_set} is new."] if rollout.replica_set else []
     for event in NodeEvent:
         if changes := [change for change in rollout.changes if change.event is event]:
-            verb = BALANCED_VERBS[event] if incident.topology.is_balanced else event.value
+            verb = _verb(changes[0], incident.topology.is_balanced)
             nodes = [change.node for change in changes]
             texts.append(_change_text(nodes, verb, incident.since_wall - changes[0].wall))
     if rollout.is_suspect and rollout.undone_wall is not None:
         texts.append(f"The new {agreeing('node has', 'nodes have', rollout.starts)} stopped since.")
     return sentences(*texts)
+
+
+def _verb(change: NodeChange, is_balanced: bool) -> str:
+    usual = "was replaced" if change.event is NodeEvent.REPLACED else change.event.value
+    verbs = LATE_VERBS if change.is_late else BALANCED_VERBS if is_balanced else {}
+    return verbs.get(change.event, usual)
 
 
 def _change_text(nodes: Sequence[str], action: str, before_s: float) -> str:

@@ -91,7 +91,7 @@ def _outage_clause(incident: Incident) -> str:
     if may_have_other_nodes(incident):  # a load balancer may keep all test clients on one dead node
         clause += " for test clients"
     elif nodes > 1:
-        clause += f": {nodes} of {nodes} nodes"
+        clause += f": {len(incident.down_nodes)} of {nodes} nodes"
     row = incident_leading_row(incident)
     return with_code(clause, row.code) if row else clause
 

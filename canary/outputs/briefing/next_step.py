@@ -54,6 +54,7 @@ STEPS = (
         lambda findings: findings.unobserved is Unobserved.RESTARTED,
     ),
     _error_step(ErrorClass.NO_POD_READY, Remedy.CHECK_PODS),
+    _error_step(ErrorClass.NO_POD_SELECTED, Remedy.CHECK_SELECTOR),
     Step(
         "no packet is acknowledged, and only one region tests the chat",
         Remedy.TRY_ELSEWHERE,

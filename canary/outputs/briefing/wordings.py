@@ -65,6 +65,7 @@ WORDINGS = {
 ERRORS = {
     ErrorClass.NAME_NOT_FOUND: "name not found",
     ErrorClass.NO_POD_READY: "no pod is ready",
+    ErrorClass.NO_POD_SELECTED: "the Service selects no pod",
     ErrorClass.CONNECTION_REFUSED: "connection refused",
     ErrorClass.CERTIFICATE: "invalid certificate",
     ErrorClass.TIMEOUT: "timeout",

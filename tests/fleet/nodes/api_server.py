@@ -17,16 +17,22 @@ CLAIMS = urlsafe_b64encode(b'{"sub":"system:serviceaccount:monitoring:canary-eu"
 TOKEN = f"head.{CLAIMS}.signature"
 
 
-def pod(name: str, address: str, **conditions: bool | None) -> dict:
-    return {"addresses": [address], "conditions": conditions, "targetRef": {"kind": "Pod", "name": name}}
+def pod(name: str, address: str, uid: str = "", **conditions: bool | None) -> dict:
+    return {
+        "addresses": [address],
+        "conditions": conditions,
+        "targetRef": {"kind": "Pod", "name": name, "uid": uid},
+    }
 
 
-def endpoint_slice(*endpoints: dict, name: str = "chat-abcde", family: str = "IPv4") -> dict:
+def endpoint_slice(
+    *endpoints: dict, name: str = "chat-abcde", family: str = "IPv4", port: int = 8000
+) -> dict:
     return {
         "metadata": {"name": name},
         "addressType": family,
         "endpoints": list(endpoints) or None,
-        "ports": [{"name": "http", "port": 8000}],
+        "ports": [{"name": "http", "port": port}],
     }
 
 

@@ -2,7 +2,7 @@
 
 import trio
 
-from canary.fleet.nodes.kubernetes_api import Endpoint, EndpointSlice, Metadata, SliceList, Target
+from canary.fleet.nodes.kubernetes_api import Conditions, Endpoint, EndpointSlice, Metadata, SliceList, Target
 from canary.fleet.nodes.node_list import SourceFailed
 from tests.fleet.nodes.story import Story, play
 from tests.simulation.chat import World
@@ -18,15 +18,22 @@ class SimulatedApi:
 
     def __init__(self) -> None:
         self.names: dict[str, str] = {}
+        self.conditions: dict[str, Conditions] = {}
+        """By address, for the pods that are not ready."""
         self.is_down = False
+
+    def name_at(self, address: str) -> str:
+        return self.names.get(address, f"chat-{address.rpartition('.')[2]}")
 
     def _slice(self) -> EndpointSlice:
         if self.is_down:
             raise SourceFailed("the Kubernetes API does not list the pods")
         endpoints = []
         for address in sorted(self.world.listed):
-            name = self.names.get(address, f"chat-{address.rpartition('.')[2]}")
-            endpoints.append(Endpoint([address], target_ref=Target("Pod", name)))
+            name = self.name_at(address)
+            endpoints.append(
+                Endpoint([address], self.conditions.get(address), Target("Pod", name, f"uid-{address}"))
+            )
         return EndpointSlice(Metadata("nodes-abcde"), "IPv4", endpoints)
 
     async def list(self) -> SliceList:

@@ -20,10 +20,9 @@ from canary.events import (
     PathState,
 )
 from canary.fleet.nodes import Following
-from canary.fleet.nodes.kubernetes_api import WrongSetup
+from canary.fleet.nodes.kubernetes_api import Conditions, WrongSetup
 from canary.fleet.reserve import Reserve
 from canary.judge.coverage import why_not_green
-from canary.outputs.briefing import briefing
 from canary.outputs.briefing.advice import Remedy
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT
@@ -76,14 +75,33 @@ def test_a_ready_pod_that_never_answers_has_its_name_and_is_down_after_10_s(api)
 
 def test_a_service_without_a_ready_pod_pages_that_none_is_ready(api):
     async def script(story):
-        story.world.listed.clear()
-        for address in story.addresses:
-            story.world.stop_node(address)
+        api.conditions = dict.fromkeys(story.addresses, Conditions(ready=False))
         await story.until_incident(20)
 
-    page = briefing(play_pods(api, script).of(IncidentChanged)[0].incident)
-    assert "chat is down: 3 of 3 nodes (no pod is ready)" in page.headline
+    page = play_pods(api, script, nodes=4).briefings()[0]
+    assert "chat is down: 4 of 4 nodes (no pod is ready)" in page.headline
     assert page.advice.action is Remedy.CHECK_PODS
+
+
+def test_a_service_that_selects_no_pod_pages_for_its_selector_and_blames_no_pod(api):
+    async def script(story):
+        story.world.listed.clear()
+        await story.until_incident(20)
+
+    page = play_pods(api, script).briefings()[0]
+    assert "(the Service selects no pod)" in page.headline
+    assert (page.place.nodes, page.advice.action) == ((), Remedy.CHECK_SELECTOR)
+
+
+def test_pods_that_all_terminate_and_still_serve_are_no_failure(api):
+    async def script(story):
+        api.conditions = dict.fromkeys(
+            story.addresses, Conditions(ready=False, serving=True, terminating=True)
+        )
+        await trio.sleep(35)
+
+    story = play_pods(api, script)
+    assert story.of(Alarm) == story.of(Detached) == []
 
 
 def test_a_pod_that_is_gone_before_its_first_session_does_not_pause_the_reserve(api, monkeypatch):

@@ -20,7 +20,7 @@ from canary.events import UNKNOWN, Canary, CanaryName
 from canary.fleet.nodes.name import NodeName
 from canary.fleet.nodes.routing import RoutedDriver
 from canary.fleet.nodes.seat import Seat
-from canary.fleet.nodes.seats import Seating
+from canary.fleet.nodes.seats import Seating, Stays
 from canary.fleet.nodes.sessions import Occupants
 from tests.drivers.https_server import HttpsServer
 from tests.support.forward_proxy import ForwardProxy
@@ -89,7 +89,7 @@ async def test_a_canary_that_changes_its_node_keeps_its_cookies_and_closes_its_c
     await nursery.start(trio.serve_listeners, serve, [first, second])
     network, canary, seat = Resolver(), canary_at(f"http://{HOST}:{port}"), Seat()
     name, calls = NodeName("nodes.example", network, print), Calls(network, "a chat")
-    occupants = Occupants(seat, Seating([seat], 180.0, Random(1)))
+    occupants = Occupants(seat, Seating([seat], Stays(180.0), Random(1)))
     driver = RoutedDriver(NamelessDriver(calls), name, {(canary.region, canary.entry): occupants}, HOST)
     assert isinstance(driver, EarlyConnection)
     assert not isinstance(driver, QuickLookup)

@@ -4,7 +4,7 @@ from collections import Counter
 from random import Random
 
 from canary.fleet.nodes.seat import Seat, SeatState
-from canary.fleet.nodes.seats import Seating
+from canary.fleet.nodes.seats import Seating, Stays
 
 TURN_S = 180.0
 
@@ -14,7 +14,7 @@ class Rig:
 
     def __init__(self, seats: int, nodes: int) -> None:
         self.seats = [Seat() for _ in range(seats)]
-        self.seating = Seating(self.seats, TURN_S, Random(1))
+        self.seating = Seating(self.seats, Stays(TURN_S), Random(1))
         self.builds = {f"a{number}": "old" for number in range(nodes)}
         self.dead: set[str] = set()
         self.now = 0.0

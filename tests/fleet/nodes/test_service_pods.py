@@ -8,6 +8,7 @@ import trio
 from canary.drivers import NodeLeft
 from canary.drivers.network import Sockets
 from canary.fleet.nodes import kubernetes_api, node_list
+from canary.fleet.nodes.known import Pod
 from canary.fleet.nodes.kubernetes_api import WrongSetup
 from canary.fleet.nodes.node_list import SourceFailed
 from canary.fleet.nodes.pods import ServicePods
@@ -55,7 +56,7 @@ async def test_it_asks_only_for_the_slices_of_the_service_and_takes_no_proxy(
     api, monkeypatch, name, namespace
 ):
     monkeypatch.setenv("HTTPS_PROXY", "http://127.0.0.1:1")
-    assert await ServicePods(name, 8000, Sockets(), print).ask() == {"10.0.0.1": "chat-a"}
+    assert await ServicePods(name, 8000, Sockets(), print).ask() == {"10.0.0.1": Pod("chat-a")}
     path = f"/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
     assert api.asked == [(path, {"labelSelector": "kubernetes.io/service-name=nodes"})]
 
@@ -74,7 +75,26 @@ async def test_the_nodes_are_the_ready_pods_of_all_slices(api, pods):
         endpoint_slice({"addresses": ["chat.example"]}, name="names", family="FQDN"),
         endpoint_slice(name="empty"),
     ]
-    assert await pods.ask() == {"10.0.0.1": "ready", "10.0.0.2": "unknown-state", "10.0.0.7": ""}
+    assert await pods.ask() == {"10.0.0.1": Pod("ready"), "10.0.0.2": Pod("unknown-state"), "10.0.0.7": Pod()}
+
+
+async def test_without_a_ready_pod_those_count_that_terminate_and_serve(api, pods):
+    serving = pod("serving", "10.0.0.1", ready=False, serving=True, terminating=True)
+    stopped = pod("stopped", "10.0.0.2", ready=False, serving=False, terminating=True)
+    api.slices = [endpoint_slice(serving, stopped, pod("starting", "10.0.0.3", ready=False))]
+    assert await pods.ask() == {"10.0.0.1": Pod("serving")}
+
+
+async def test_a_pod_is_its_uid(nursery, api, pods):
+    api.slices = [endpoint_slice(pod("chat-0", "10.0.0.1", "first"))]
+    await follow(nursery, api, pods)
+    for address, uid, replaced in [("10.0.0.1", "second", ("chat-0",)), ("10.0.0.2", "third", ("chat-0",))]:
+        await api.send_event("MODIFIED", endpoint_slice(pod("chat-0", address, uid)))
+        await until(lambda address=address, uid=uid: pods.nodes.pod_at(address).uid == uid)
+        assert pods.nodes.take_replaced() == replaced
+    await api.send_event("MODIFIED", endpoint_slice(pod("chat-0", "10.0.0.3", "third")))
+    await until(lambda: pods.addresses == ("10.0.0.3",))
+    assert pods.nodes.take_replaced() == ()
 
 
 @pytest.mark.parametrize(
@@ -205,9 +225,29 @@ async def test_a_service_without_a_slice_is_an_error_and_one_without_a_pod_is_no
         await pods.check_settings()
 
 
-async def test_a_port_that_the_pods_do_not_declare_is_logged(api, said):
+async def test_each_pod_has_the_port_of_its_slice_until_it_has_opened_a_session(nursery, api, pods):
+    await follow(nursery, api, pods)
+    pods.note_node("10.0.0.1", "chat-a")
+    await api.send_event("MODIFIED", endpoint_slice(FIRST, SECOND, port=8001))
+    await until(lambda: len(pods.addresses) == 2)
+    assert [pods.pin("chat", address).ports for address in pods.addresses] == [None, (8000, 8001)]
+
+
+@pytest.mark.parametrize("listens", [True, False])
+async def test_the_only_port_of_the_service_is_used_unless_the_pods_listen_at_that_of_the_url(api, listens):
+    api.slices = [endpoint_slice(pod("chat-a", "127.0.0.1"))]
+    with trio.socket.socket() as at_url:
+        await at_url.bind(("127.0.0.1", 0))
+        if listens:
+            at_url.listen()
+        answer = await ServicePods("nodes", at_url.getsockname()[1], Sockets(), print).ask()
+    assert answer["127.0.0.1"].port == (0 if listens else 8000)
+
+
+async def test_several_ports_of_which_the_url_has_none_are_logged(api, said):
+    api.slices[0]["ports"].append({"name": "metrics", "port": 9090})
     await ServicePods("nodes", 80, Sockets(), said.append).check_settings()
-    assert ["`url` has port 80, but the Service nodes leads to port 8000" in line for line in said] == [True]
+    assert ["the ports 8000, 9090 of its pods, but `url` has 80" in line for line in said] == [True]
 
 
 async def test_outside_a_pod_or_without_a_token_the_error_has_the_remedy(api, pods, monkeypatch):
@@ -229,4 +269,4 @@ async def test_no_request_is_made_during_a_pause_that_the_server_asks_for(api, p
         await pods.ask()
     assert len(api.asked) == 1
     mock_clock.jump(1)
-    assert await pods.ask() == {"10.0.0.1": "chat-a"}
+    assert await pods.ask() == {"10.0.0.1": Pod("chat-a")}
