@@ -253,7 +253,7 @@ BUGS = (
     ),
     Bug(
         "share: the share that fails now is divided by the failures too",
-        "judge/share/due_counts",
+        "judge/share/totals",
         "Rate(count_affected(counted), len(counted))",
         "Rate(count_affected(counted), len(counted) + count_affected(counted))",
         play="spreading_loss",

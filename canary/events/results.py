@@ -110,8 +110,9 @@ class ResultRow(Struct, frozen=True, gc=False):
 
     @property
     def share(self) -> float:
-        """`affected` as a share of the tests, from 0 to 1."""
-        return self.affected / self.tests if self.tests else 0.0
+        """`affected` as a share of the tests that could show it, from 0 to 1. A failed test is never slow."""
+        tests = self.tests - self.failed if self.state is RowState.SLOW else self.tests
+        return self.affected / tests if tests else 0.0
 
     def standard_error(self, true_share: float) -> float:
         """Return how far `share` would usually be from this one by chance."""

@@ -37,7 +37,7 @@ from canary.judge.bugs import RETRY_AFTER_S
 from canary.judge.incident.incidents import Incidents
 from canary.judge.incident.symptom import Symptom
 from canary.judge.probes.function import FunctionWatch
-from canary.judge.share.meter import Meter
+from canary.judge.share.reading import Reading
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_with
 
 HOLD_S = 10.0
@@ -93,7 +93,7 @@ def is_edit(watch: FunctionWatch) -> bool:
     [
         (Incidents, "observe", 0),
         (Incidents, "observe_all", 25),
-        (Meter, "measure", 0),
+        (Reading, "window", 0),
         (Incidents, "advance", 0),
         (Incidents, "advance", 25),
         (Incidents, "recount", 25),

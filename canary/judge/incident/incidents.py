@@ -68,7 +68,7 @@ from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import Results, TrialHistory, single_results
 from canary.judge.record.trial_record import source_of
 from canary.judge.share.heartbeats import Measuring
-from canary.judge.share.meter import Meter
+from canary.judge.share.measure import ShareSources, rows_beside, with_retested_nodes
 from canary.judge.timeline import Timeline
 
 EVALUATE_S = 1.0
@@ -165,7 +165,9 @@ class Incidents:
         self._lookups = LookupResults()
         self._retests = Retests(memory.retests, wall_offset_s)
         self._witnesses = Witnesses(self.timeline, heartbeats, self._history, memory.trails, min_nodes)
-        self._meter = Meter(self._history, self.timeline, heartbeats, detection, measuring, carried)
+        self._sources = ShareSources(
+            self._history, self.timeline, heartbeats, detection.tolerated_latency_s, measuring
+        )
         self._stages = self._new_stages(shards, fleet_timeline or self.timeline, measuring.is_of_probes)
         self._resolved: dict[tuple[str, Kind], _Resolution] = {}
         """The last resolution of each shard and kind of alarm."""
@@ -185,7 +187,7 @@ class Incidents:
             retests=self._retests,
             witnesses=self._witnesses,
             checks=DoubtChecks(self._history, failed_calls, self._timing, self._wall_offset_s),
-            meter=self._meter,
+            sources=self._sources,
             paths=self._paths,
             timing=self._timing,
             fleet_timeline=fleet_timeline,
@@ -242,7 +244,7 @@ class Incidents:
     def rows_beside(self, failure: FailureRecord, now: float) -> tuple[ShardResults, ...]:
         """Return the next `measured` of a failure that another judge follows, such as that of a function."""
         others = [incident.failure for incident in self._open]
-        return self._meter.rows(failure, others, changed_at=-inf, now=now)
+        return rows_beside(self._sources, failure, others, failure.measured, now)
 
     def observe_all(self, event: Results) -> None:
         """Add the result of a trial, or a batch of them, to the history and to the open incidents."""
@@ -300,7 +302,6 @@ class Incidents:
         """Stop following an open incident, without an event."""
         self._open = [incident for incident in self._open if incident.failure.id != name]
         self._witnesses.drop(name)
-        self._meter.drop(name)
         for incident in self._open:
             for symptom in incident.symptoms.values():
                 symptom.counts.stop_excluding(name, now)
@@ -381,7 +382,9 @@ class Incidents:
         for shard, kind in product(incident.failure.shards, incident.symptoms):
             self._resolved[shard, kind] = _Resolution(now, incident.doublings)
         incident.resolve(now + self._wall_offset_s)
-        incident.failure = self._meter.with_retested_nodes(incident.failure)
+        ended_at = (incident.failure.ended_wall or 0.0) - self._wall_offset_s
+        share = with_retested_nodes(self._sources, incident.share, ended_at)
+        incident.failure = replace(incident.failure, measured=share.measured)
 
     # --- alarms, and new incidents
 
@@ -441,7 +444,6 @@ class Incidents:
         """Undo what a fault has added to the counts, rows and phase of `incident`. `owner` has it now."""
         past = list(self._history.of(source_of(ASPECTS[fault.kind])))
         incident.give_up(fault, owner, past)
-        incident.failure = self._meter.take_back(incident.failure, fault.onset_at + self._wall_offset_s)
         self._stages.update(incident, self._open, now)
         incident.take_back_relapse(fault)
 

@@ -77,6 +77,7 @@ from canary.judge.place.scope import covers, remove_region
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import TrialChange, TrialHistory
 from canary.judge.record.trial_record import ARRIVED, TrialRecord
+from canary.judge.share.measure import first_share
 from canary.judge.timeline import Timeline
 from canary.judge.timeline.rollouts import uses_new_nodes
 
@@ -106,6 +107,7 @@ class OpenIncident:
         self.failure = failure
         self.reported = failure
         """The state in the last event about it."""
+        self.share = first_share(failure if carried else None)
         self.doublings = 0
         """How often the hold time is doubled, because the failure has returned."""
         self._hold_s = detection.resolve_hold_s

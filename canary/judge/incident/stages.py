@@ -29,7 +29,7 @@ from canary.judge.incident.timing import TrialTiming
 from canary.judge.place.network import Paths
 from canary.judge.record.failed_calls import FailedCalls
 from canary.judge.record.history import TrialHistory
-from canary.judge.share.meter import Meter
+from canary.judge.share.measure import ShareSources, measure
 from canary.judge.timeline import Timeline, absences
 from canary.judge.timeline.deploys import deploys_of, gone_builds
 from canary.judge.timeline.rollouts import updated_rollout
@@ -45,7 +45,7 @@ class Stages:
     retests: Retests
     witnesses: Witnesses
     checks: DoubtChecks
-    meter: Meter
+    sources: ShareSources
     paths: Paths
     timing: TrialTiming
     fleet_timeline: Timeline
@@ -123,7 +123,12 @@ class Stages:
         rollout = updated_rollout(self.fleet_timeline, failure, incident.failed_paths, period_s, now)
         failure = replace(failure, rollout=rollout)
         failure = with_hidden_times(failure, self.history, self.timing, self.wall_offset_s)
-        failure = self.meter.measure(failure, beside, incident.changed_at, now)
+        self.sources.note_gone_builds(failure)
+        share = incident.share = measure(
+            self.sources, failure, beside, incident.share, incident.changed_at, now
+        )
+        failure = replace(failure, measured=share.measured, current=share.current, worst=share.worst)
+        failure = replace(failure, deliveries=share.deliveries, late_s=share.late_s)
         return replace(failure, path=self.paths.evidence(failure, incident.reported.path))
 
 

@@ -1,20 +1,19 @@
-"""Computes every share of an incident from the record of tests (`history.py`) and the timeline.
+"""How much fails? `measure.py` computes every share of an incident from the record of tests.
 
-*Now* is the latest whole rounds since the diagnosis has last found a change. The *worst* is the share of all
-tests of the worst *stretch*, a time in which the share has changed only by chance. The *mean* is over all.
+*Now* is the latest whole rounds since the place has last changed. The *worst* is the share of all tests of
+the worst *stretch*, a time in which the share has changed only by chance. The *mean* is over all.
 
-meter.py           `Meter`, which sets the rows and the shares of a failure at each evaluation. Begin here
-reading.py         one shard at one moment
-present_rows.py    its present rows
-failure_counts.py  the counts of one failure since its onset, and its three shares
-due_counts.py      its counts of the deliveries that were due, which give these shares
-row_counts.py      its counts for the rows send and receive
-since_onset.py     adds the tests of a reading to either
-lateness.py        the latency of late probes and of slow reads
-window.py          which tests count as now
-rounds.py          the counts since the onset, and their worst stretch
-weights.py         which of them count if some nodes have more clients than others
-heartbeats.py      the tests of the rows send and receive: what went over the wire
-calls.py           the tests of the rows connect and history
-deliveries.py      the deliveries that were due, also those that a failed send or a lost session has prevented
+measure.py       `measure`, and its answer `Share`. Begin here
+reading.py       one shard at one moment
+window.py        which tests count as now
+heartbeats.py    the tests of the rows send and receive, and the deliveries that were due
+calls.py         the tests of the rows connect and history
+present_rows.py  the present rows, and the worst state of each so far
+totals.py        the counts since the onset, and the three shares. `rounds.py` finds their worst stretch
+
+An alert and a spot check have the same rows:
+
+rows.py          makes a row from tests
+leading.py       chooses the row that hurts most
+sums.py          makes one row from those of several shards or agents
 """

@@ -28,7 +28,7 @@ PROBE_ROUND_S = 1.0
 
 
 class Measuring(NamedTuple):
-    """The settings of a `Meter` that differ between heartbeats and the probes of a function."""
+    """The settings of `measure` that differ between heartbeats and the probes of a function."""
 
     slow_bound_s: Callable[[str, Route], float] = lambda shard, route: inf
     """Returns the latency above which a delivery on this shard and route is slow, in seconds."""

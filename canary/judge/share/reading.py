@@ -1,7 +1,7 @@
 """One failure on one shard at one moment: its times, its alarms, and which of its tests count as now.
 
-The `Meter` makes a new `Reading` at each evaluation. From it, `present_rows.py` makes the *rows* of an alert:
-connect, send, receive and history. `failure_counts.py` adds its tests to the counts of the whole failure.
+`measure` makes a new `Reading` at each evaluation. From it, `present_rows.py` makes the *rows* of an alert:
+connect, send, receive and history. `totals.py` adds its tests to the counts of the whole failure.
 
 A *round* is the time in which each sender sends once (`round_s`). A *window* is the latest rounds, from which
 a row's present share is computed. It ends where all tests are *decided*, that is, have their result.
@@ -9,8 +9,10 @@ a row's present share is computed. It ends where all tests are *decided*, that i
 Times that end in `_at` are monotonic. Adding `offset_s` gives the Unix times that end in `_wall`.
 """
 
+from bisect import bisect_right
+from collections import Counter
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from math import inf
 
 from msgspec.structs import replace
@@ -18,7 +20,6 @@ from msgspec.structs import replace
 from canary.events import Activity, FailureRecord, Kind, ResultRow
 from canary.judge.share.heartbeats import HeartbeatTests
 from canary.judge.share.rows import ACTIVITIES, Alarms, Result, count_affected
-from canary.judge.share.weights import evenly
 from canary.judge.share.window import (
     LONGEST_S,
     SHORTEST_S,
@@ -29,6 +30,7 @@ from canary.judge.share.window import (
     senders,
 )
 from canary.judge.timeline import restarts
+from canary.judge.timeline.nodes import Placement
 
 FAR_ABOVE = 2.0
 """A send or another call is slow only if it takes more than this multiple of its usual time."""
@@ -161,3 +163,42 @@ class Reading:
 
 def _slow_only_above(result: Result, bound_s: float) -> Result:
     return result if (result.latency_s or 0.0) > bound_s else result._replace(is_slow=False)
+
+
+def evenly(results: Sequence[Result], placements: Sequence[Placement]) -> Sequence[Result]:
+    """Return the tests of equally many clients on each node. `placements` has their nodes at each time.
+
+    Three clients on two nodes would otherwise measure 33 % or 67 % for a fault of one node.
+
+    A client is left out only if another on its node has the same result, so that a fault of one connection
+    is never hidden. Where the weights make no difference, as in a total failure, all tests count.
+    """
+    affected = [result for result in results if result.is_affected]
+    affected_receivers = {result.canary for result in affected}
+    affected_senders = {result.sender for result in affected}
+    begins_at = [placement.from_at for placement in placements]
+
+    @cache
+    def surplus_clients(placement_number: int) -> set[str]:
+        """Return the clients whose tests are left out while this placement holds.
+
+        Of the clients with the same node and the same result, as many stay as the emptiest node has.
+        """
+        node_of = placements[placement_number].node_of
+        fewest = min(Counter(node_of.values()).values(), default=0)
+        alike = Counter[object]()
+        surplus = set[str]()
+        for client, node in node_of.items():
+            node_and_result = node, client in affected_receivers, client in affected_senders
+            alike[node_and_result] += 1
+            if alike[node_and_result] > fewest:
+                surplus.add(client)
+        return surplus
+
+    counted = []
+    for result in results:
+        placement_number = max(bisect_right(begins_at, result.due_at) - 1, 0)
+        surplus = surplus_clients(placement_number)
+        if result.sender not in surplus and result.canary not in surplus:
+            counted.append(result)
+    return counted if 0 < count_affected(counted) < len(counted) else results

@@ -2,7 +2,7 @@
 
 In a *round*, each sender sends once. A *stretch* is a series of rounds whose shares differ only by chance.
 Each round has a `Tally`. The latest rounds are counted again at each evaluation, because their results may
-still change. Older ones are *final*. The meter reads the mean and the worst share of an incident from here.
+still change. Older ones are *final*. The mean and the worst share of an incident come from here.
 
 For example, with 9 tests in a round:
 
@@ -23,7 +23,14 @@ from typing import NamedTuple
 from canary.events import Kind, Rate
 from canary.judge.record.rates import FAILURES_MIN, Sample, stretches
 from canary.judge.share.leading import is_about_equal
+from canary.judge.share.reading import Reading
 from canary.judge.share.rows import Result, median_s
+from canary.judge.share.window import ROUNDING_S, decided_at
+
+FINAL_S = 15.0
+"""So long after its deadline, a delivery is not counted again for the worst and the mean share.
+
+Lost sessions have their alarm by then, which decides whether the deliveries that they prevent count."""
 
 ROUNDS_KEPT = 200
 """Beyond this, the older half is summed up by its stretches."""
@@ -51,9 +58,9 @@ class Tally(NamedTuple):
     """The median latency of the messages that arrived after their deadline."""
 
     def rate(self, kinds: Collection[Kind]) -> Rate:
-        """Return the share that has failed with one of `kinds`. Without kinds, return the slow share."""
+        """Return the share that has failed with one of `kinds`. Without kinds: the slow share of the rest."""
         if not kinds:
-            return Rate(self.slow, self.tests)
+            return Rate(self.slow, self.tests - self.kinds.total())
         return Rate(sum(count for kind, count in self.kinds.items() if kind in kinds), self.tests)
 
 
@@ -67,56 +74,63 @@ class Worst(NamedTuple):
     """True if the whole failure has had about this share."""
 
 
-class Rounds:
-    """The counts of one row on one shard. They are kept after `history.py` has dropped the single tests.
+class Rounds(NamedTuple):
+    """The counts of one row on one shard. They are kept after `history.py` has dropped the single tests."""
 
-    At each evaluation, call `take_back`, then `count` with the tests since `final_at`, and then read `mean`
-    and `worst`. `carried` is the worst stretch of earlier runs.
-    """
+    tallies: tuple[Tally, ...] = ()
+    carried_count: int = 0
+    """1 if the first tally is the worst stretch of earlier runs, else 0."""
+    final_at: float = -inf
+    """The rounds up to this time are not counted again."""
 
-    def __init__(self, carried: Tally | None = None) -> None:
-        self._tallies = [carried] if carried and carried.tests else []
-        self._carried_count = len(self._tallies)
-        """The number of tallies from earlier runs, 0 or 1. These are never dropped."""
-        self.final_at = -inf
-        """The rounds up to this time are not counted again."""
+    @staticmethod
+    def after(carried: Tally | None) -> "Rounds":
+        return Rounds((carried,), 1) if carried and carried.tests else Rounds()
 
-    def count(
-        self, results: Sequence[Result], from_at: float, until_at: float, final_at: float, round_s: float
-    ) -> None:
-        """Count the whole rounds from `from_at` to `until_at`, in place of all rounds that are not final.
+    def next_due_at(self, reading: Reading) -> float | None:
+        """Return the due time from which `counted` needs the tests. None if it needs none any more."""
+        from_at = max(reading.onset_at - ROUNDING_S, self.final_at)
+        return None if reading.failure.has_stopped and reading.last_failure_at < from_at else from_at
 
-        The rounds that end by `final_at` become final.
+    def counted(self, reading: Reading, results: Sequence[Result], from_at: float) -> "Rounds":
+        """Return these with the whole rounds from `from_at` on, in place of those that are not final.
+
+        They end with the last failure, or where some tests still lack their result.
         """
-        self._drop_after(self.final_at)
+        round_s, deadline_s = reading.round_s, reading.tests.deadline_s
+        until_at = min(reading.last_failure_at + round_s, decided_at(results, reading.now, deadline_s))
         whole_rounds = floor((until_at - from_at) / round_s)
         by_round = defaultdict[int, list[Result]](list)
-        for result in results:
+        for result in reading.evenly(results):
             by_round[floor((result.due_at - from_at) / round_s)].append(result)
+        tallies = list(self._until(self.final_at).tallies)
         for number in sorted(by_round):
             if 0 <= number < whole_rounds:
-                begin_at = from_at + number * round_s
-                end_at = from_at + (number + 1) * round_s
-                self._tallies.append(_tally_of(by_round[number], begin_at, end_at))
-        final_rounds = min(whole_rounds, floor((final_at - from_at) / round_s))
-        if final_rounds > 0:
-            self.final_at = from_at + final_rounds * round_s
-        self._sum_up_old_rounds()
+                begin_at, end_at = from_at + number * round_s, from_at + (number + 1) * round_s
+                tallies.append(_tally_of(by_round[number], begin_at, end_at))
+        # Rounds must be final before the record drops their tests for lack of room. If it holds only the last
+        # 30 s, those older than 15 s become final. This time is -inf while the record is not full.
+        half_kept_at = (reading.tests.history.complete_from_at + reading.now) / 2
+        settled_at = max(reading.now - deadline_s - FINAL_S, half_kept_at)
+        final_rounds = min(whole_rounds, floor((settled_at - from_at) / round_s))
+        final_at = from_at + final_rounds * round_s if final_rounds > 0 else self.final_at
+        return Rounds(_with_old_rounds_summed(tallies, final_at), self.carried_count, final_at)
 
-    def take_back(self, after_at: float) -> None:
-        """Drop the rounds after this time, even final ones.
+    def until_last_failure(self, reading: Reading) -> "Rounds":
+        """Return the rounds that describe the failure. Later ones may have failures of another incident."""
+        return self._until(reading.last_failure_at + reading.round_s)
 
-        The caller passes the end of the round of the last failure. That time moves back if what seemed to be
-        a relapse turns out to belong to another incident.
-        """
-        if self._drop_after(after_at):
-            self.final_at = min(self.final_at, after_at)
+    def _until(self, at: float) -> "Rounds":
+        count = len(self.tallies)
+        while count > self.carried_count and self.tallies[count - 1].until_at > at:
+            count -= 1
+        return self._replace(tallies=self.tallies[:count])
 
     @property
     def mean(self) -> Rate:
         """The share that has failed in this run, weighted by time."""
-        routes = sum(tally.routes for tally in self._tallies)
-        return Rate(round(sum(tally.failed_routes for tally in self._tallies)), routes)
+        routes = sum(tally.routes for tally in self.tallies)
+        return Rate(round(sum(tally.failed_routes for tally in self.tallies)), routes)
 
     def worst(self, kinds: Collection[Kind]) -> Worst | None:
         """Return the stretch with the highest `Tally.rate`. None if too few rounds have failed."""
@@ -128,44 +142,37 @@ class Rounds:
         whole = Rate.sum_of(part.rate(kinds) for part in parts)
         # `tallies` lacks the last failing round, and the clean rounds at both ends. A single stretch still
         # stands for the whole failure if these are at most two in all.
-        is_whole = len(parts) == 1 and len(self._tallies) <= len(tallies) + 2
+        is_whole = len(parts) == 1 and len(self.tallies) <= len(tallies) + 2
         return Worst(worst, is_whole, is_about_equal(worst.rate(kinds).share, whole.share))
 
-    def _failing_span(self, kinds: Collection[Kind]) -> list[Tally]:
+    def _failing_span(self, kinds: Collection[Kind]) -> Sequence[Tally]:
         """Return the rounds from the first failing one up to the last, which is left out.
 
         Its share is biased: it may have tests from after the repair, and it was chosen for having a failure.
         """
-        failing = [number for number, tally in enumerate(self._tallies) if tally.rate(kinds).missed]
+        failing = [number for number, tally in enumerate(self.tallies) if tally.rate(kinds).missed]
         if not failing:
             return []
-        stop = max(
-            failing[-1], self._carried_count
-        )  # the carried tally stays, even if it is the last that fails
-        return self._tallies[failing[0] : stop]
+        stop = max(failing[-1], self.carried_count)  # the carried tally stays, even if it is the last
+        return self.tallies[failing[0] : stop]
 
-    def _drop_after(self, at: float) -> bool:
-        """Drop the rounds that end after this time, and return True if there were any."""
-        count = len(self._tallies)
-        while len(self._tallies) > self._carried_count and self._tallies[-1].until_at > at:
-            self._tallies.pop()
-        return len(self._tallies) < count
 
-    def _sum_up_old_rounds(self) -> None:
-        """Bound the memory: replace the oldest final rounds by one tally for each of their stretches."""
-        old = self._tallies[: ROUNDS_KEPT // 2]
-        if len(self._tallies) <= ROUNDS_KEPT or old[-1].until_at > self.final_at:
-            return
-        of_failures = _stretches_of(old, set(Kind))
-        of_slow_tests = _stretches_of(old, ())
-        ends = sorted({stretch.stop for stretch in (*of_failures, *of_slow_tests)})
-        # The old tallies must shrink to half at least. With more stretches, the oldest ones become one.
-        ends = ends[-len(old) // 2 :]
-        self._tallies[: len(old)] = [_sum_of(old[start:stop]) for start, stop in pairwise([0, *ends])]
+def _with_old_rounds_summed(tallies: Sequence[Tally], final_at: float) -> tuple[Tally, ...]:
+    """Bound the memory: replace the oldest final rounds by one tally for each of their stretches."""
+    old, recent = tallies[: ROUNDS_KEPT // 2], tallies[ROUNDS_KEPT // 2 :]
+    if len(tallies) <= ROUNDS_KEPT or old[-1].until_at > final_at:
+        return tuple(tallies)
+    ends = sorted({stretch.stop for kinds in (set(Kind), ()) for stretch in _stretches_of(old, kinds)})
+    # The old tallies must shrink to half at least. With more stretches, the oldest ones become one.
+    ends = ends[-len(old) // 2 :]
+    return *(_sum_of(old[start:stop]) for start, stop in pairwise([0, *ends])), *recent
 
 
 def _stretches_of(tallies: Sequence[Tally], kinds: Collection[Kind]) -> list[slice]:
-    return stretches([Sample(tally.rate(kinds), tally.failures) for tally in tallies])
+    rates = [tally.rate(kinds) for tally in tallies]
+    # A round in which all tests have failed has none that could be slow.
+    counted = (rate if rate.total else Rate(0, 1) for rate in rates)
+    return stretches([Sample(rate, tally.failures) for rate, tally in zip(counted, tallies, strict=True)])
 
 
 def _tally_of(results: Sequence[Result], from_at: float, until_at: float) -> Tally:

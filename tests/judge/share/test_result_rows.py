@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
 from canary.judge.share.leading import leading_row
-from canary.judge.share.over_time import row_of_alarm, worst_rows
+from canary.judge.share.present_rows import row_of_alarm, worst_rows
 from canary.judge.share.rows import ACTIVITIES, Alarms, Result, row_of
 from canary.judge.share.sums import summed
 from canary.judge.share.window import recent_window

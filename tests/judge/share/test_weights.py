@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 
 from canary.events import Kind
+from canary.judge.share.reading import evenly
 from canary.judge.share.rows import Result, is_exact
-from canary.judge.share.weights import evenly
 from canary.judge.timeline.nodes import Placement
 
 UNEVEN = {"a": "n1", "b": "n1", "c": "n2"}

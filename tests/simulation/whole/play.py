@@ -17,7 +17,7 @@ from tempfile import TemporaryDirectory
 import trio
 
 from canary.events import ResultRow
-from canary.judge.share.meter import Meter
+from canary.judge.share import measure
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import Disruption, Stage
 from tests.simulation.play import UNHURRIED, run_seeded, sped_up, unit_of_time
@@ -244,18 +244,18 @@ def simulated(options: Options, script: Script = disrupt_at_random) -> Iterator[
 @contextmanager
 def _times_of_rows() -> Iterator[dict[ResultRow, float]]:
     """Record when each row was last measured. An event can come later, and does not have that time."""
-    measured_at, measure = dict[ResultRow, float](), Meter.rows
+    measured_at, with_rows = dict[ResultRow, float](), measure._with_rows
 
-    def rows(meter, failure, others, changed_at, now):
-        shards = measure(meter, failure, others, changed_at, now)
-        measured_at.update((row, now) for shard in shards for row in shard.recent)
-        return shards
+    def timed(sources, readings, before):
+        share = with_rows(sources, readings, before)
+        measured_at.update((row, readings[0].now) for shard in share.measured for row in shard.recent)
+        return share
 
-    Meter.rows = rows
+    measure._with_rows = timed
     try:
         yield measured_at
     finally:
-        Meter.rows = measure
+        measure._with_rows = with_rows
 
 
 def _unhurried(options: Options) -> dict[str, float]:

@@ -1,11 +1,11 @@
-"""The rows and shares that the meter computes from the record."""
+"""The rows and shares that are computed from the record."""
 
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 
-from canary.config import Detection, Heartbeats
+from canary.config import Heartbeats
 from canary.drivers.codes import RATE_LIMIT, http_code
 from canary.events import (
     Activity,
@@ -33,7 +33,7 @@ from canary.events import (
 from canary.judge.incident.first_record import blank_failure
 from canary.judge.record.history import TrialHistory
 from canary.judge.share.heartbeats import Measuring
-from canary.judge.share.meter import Meter
+from canary.judge.share.measure import ShareSources, first_share, measure
 from canary.judge.share.rounds import ROUNDS_KEPT
 from canary.judge.timeline import Timeline
 
@@ -50,7 +50,8 @@ class Rig:
         for node in nodes:
             self.timeline.observe(Attached(node, -1.0, node, "b1", node))
         measuring = Measuring(shards_with_history={"chat"})
-        self.meter = Meter(self.history, self.timeline, Heartbeats(1, 5, 3), Detection(), measuring, ())
+        self.sources = ShareSources(self.history, self.timeline, Heartbeats(1, 5, 3), 0.5, measuring)
+        self.share = first_share(None)
         self.failure = replace(blank_failure("one", kind, 0.0), shards=("chat",), onset_wall=0.0)
         self.nodes, self.senders, self.now, self.changed_at, self._events = nodes, nodes, 0, 0, []
 
@@ -91,7 +92,9 @@ class Rig:
         self.history.add_call("chat", Tried(canary, aspect, at - took_s, at, error, **more))
 
     def measure(self, now):
-        self.failure = self.meter.measure(self.failure, (), self.changed_at, now)
+        self.share = measure(self.sources, self.failure, (), self.share, self.changed_at, now)
+        figures = ("measured", "current", "worst", "deliveries", "late_s")
+        self.failure = replace(self.failure, **{name: getattr(self.share, name) for name in figures})
         return self
 
     def row(self, activity=Activity.RECEIVE, when="recent"):
@@ -155,8 +158,7 @@ def test_an_early_peak_outlasts_the_rounds_that_are_kept():
 def test_a_later_run_adds_its_tests_to_the_stretch_of_the_earlier_ones():
     first, second = Rig(), Rig()
     carried = first.play(20, local_fan_out)
-    timing = Heartbeats(1, 5, 3), Detection(), Measuring()
-    second.meter, second.failure = Meter(second.history, second.timeline, *timing, [carried]), carried
+    second.share, second.failure = first_share(carried), carried
     second.now = 300
     second.play(20, local_fan_out)
     before, row = first.row(when="worst"), second.row(when="worst")
