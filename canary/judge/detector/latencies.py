@@ -50,7 +50,7 @@ OUTLIER_FROM, OUTLIER_EVERY = 5, 20
 
 The first heartbeat often waits for a cold cache, and later ones for a deploy."""
 HELD_FROM, HELD_SHARE = 40, 0.25
-"""From `HELD_FROM` arrivals on, unusual ones are held back until the number has grown by `HELD_SHARE`.
+"""From `HELD_FROM` arrivals on, unusual ones are held back for `HELD_SHARE` times as many further ones.
 
 Otherwise a slowdown that spares some messages would raise the rough bound long before an alarm. With fewer
 arrivals, it is not yet known whether such slow messages are normal on the route.
@@ -111,8 +111,12 @@ class Latencies(RouteHistogram):
 
     # --- learning
 
-    def learn(self, latency_s: float, at: float = 0.0) -> None:
-        """Count an arrival, or hold it back if it is unusual. `at` serves only `SlowStart`."""
+    def learn(self, latency_s: float, at: float = 0.0, fast_in_shard: int = 0) -> None:
+        """Count an arrival, or hold it back if it is unusual. `at` serves only `SlowStart`.
+
+        `fast_in_shard` is the most heartbeats in a row, of all senders, that the shard has delivered within
+        the floor. They show sooner than the route's own that slow arrivals are not normal.
+        """
         if self._slow_start is not None:
             self._slow_start.note(latency_s, at, self.slow)
             if self._slow_start.is_outweighed(self.total):
@@ -122,7 +126,7 @@ class Latencies(RouteHistogram):
             self.fast_mean_s += (latency_s - self.fast_mean_s) / self.fast
             self.total += 1
         elif latency_s > self._unusual_s and len(self._held_s) < HELD_MAX:
-            self._hold_back(latency_s)
+            self._hold_back(latency_s, max(self.total, min(fast_in_shard, LEARN_FROM)))
             return
         else:
             self.add_slow(latency_s)
@@ -133,10 +137,10 @@ class Latencies(RouteHistogram):
             if self.total <= MEDIAN_FROM and self._slow_start is None:
                 self._detect_slow_start(at)
 
-    def _hold_back(self, latency_s: float) -> None:
+    def _hold_back(self, latency_s: float, known: int) -> None:
         is_first = not self._held_s
-        if is_first and HELD_FROM <= self.total < LEARN_FROM and self._is_steady():
-            self._held_until_total = self.total + int(HELD_SHARE * self.total)
+        if is_first and known >= HELD_FROM and self.total < LEARN_FROM and self._is_steady():
+            self._held_until_total = self.total + int(HELD_SHARE * known)
         self._held_s += (latency_s,)
 
     def _is_steady(self) -> bool:

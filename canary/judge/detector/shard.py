@@ -117,6 +117,8 @@ class ShardState:
         self._learned = learned
         self._tolerated_s = detection.tolerated_latency_s
         """Up to this latency, an arrival is in time whatever is normal on its route."""
+        self._fast_in_a_row = self._most_fast_in_a_row = 0.0
+        """Heartbeats that have arrived within that latency. Each delivery counts as a part of one."""
         # The heartbeats under way
         self._queued: list[tuple[Deliveries, int]] = []
         """The fast arrivals that `catch_up` has not counted, each with the number of their round."""
@@ -215,8 +217,11 @@ class ShardState:
         if latency_s is None:
             return None
         beyond_q95, beyond_q99 = learned.latencies.exceeded(latency_s)
+        if latency_s > self._tolerated_s:
+            self._most_fast_in_a_row = max(self._most_fast_in_a_row, self._fast_in_a_row)
+            self._fast_in_a_row = 0.0
         if self.tier is OK:
-            learned.latencies.learn(latency_s, event.at)
+            learned.latencies.learn(latency_s, event.at, round(self._most_fast_in_a_row))
         if not beyond_q95:
             return None
         if latency_s <= self._tolerated_s + self.resend_allowance.seconds_at(event.at):
@@ -262,6 +267,7 @@ class ShardState:
             table = deliveries.arrivals
             places = self._learned.places_of(table.routes)
             due_at = table.heartbeat.due_at
+            self._fast_in_a_row += len(deliveries.places) / len(places)
             for row in deliveries.places:
                 learned = by_place[places[row]]
                 learned.silences.learn(table.settled_at[row] - due_at)

@@ -191,3 +191,11 @@ def test_no_more_than_five_per_cent_of_loss_is_ever_tolerated() -> None:
     losses = Losses(0.001)
     losses.learn(1_000_000, 500_000)
     assert losses.tolerated == 0.05
+
+
+@pytest.mark.parametrize(("fast_in_shard", "is_slow"), [(20, False), (60, True)])
+def test_the_heartbeats_of_other_senders_show_that_a_partial_slowdown_is_new(fast_in_shard, is_slow) -> None:
+    latencies = learned(*[0.01] * 20)
+    for one_s in [3.0, 0.01, 0.01] * 6:
+        latencies.learn(one_s, fast_in_shard=fast_in_shard)
+    assert latencies.exceeded(3.0) == (is_slow, is_slow)
