@@ -104,7 +104,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     placements, coverage = placements_of(fleet, clients, following, needs, extra.budgets, put)
     following.start(nursery, clients, put)
     if fleet.sends_alerts:
-        outputs.append(RowTests(plan.config, planned, extra.budgets, put, shared.bugs, nursery).handlers)
+        outputs.append(RowTests(plan.config, clients, extra.budgets, put, shared.bugs, nursery).handlers)
     outputs.append(start_visits(nursery, plan, planned, put, shared.bugs, fleet.say, fleet.memory))
 
     # The tasks of each shard, the probes, and the judge's task.

@@ -5,8 +5,8 @@ send and receive all the time, but lookups stop when sends fail. So this module 
 
 * Tests. During an alarm, each of a few canaries reads once in `RETEST_S`, one after the other. A lookup that
   it makes anyway counts as its test. No alarm waits for these reads, and the detector does not count them.
-* Samples. Behind a load balancer, few reads reach a faulty node. So while some reads fail and others work,
-  further reads follow. The detector counts those.
+* Samples. Behind a load balancer, few reads reach a faulty node. So while some reads fail or are slow
+  and others work, further reads follow. The detector counts those.
 
 Both read an earlier heartbeat again, and the shard's budget pays for them. An *oracle* is where a read looks:
 the store or the replay.
@@ -26,10 +26,12 @@ from canary.events import (
     AuditDue,
     CanaryName,
     EventHandlers,
+    FailureHandler,
     Heartbeat,
     Measured,
     Oracle,
     Tier,
+    Trial,
     Tried,
 )
 from canary.extra_budget import ExtraBudget
@@ -43,8 +45,8 @@ QUICK_S = 1.0
 """The next canary's test follows at once only if a read took less than this. A slower chat may be
 overloaded."""
 
-SAMPLE_S, SAMPLE_PERIODS = 90.0, 2
-"""For `SAMPLE_S` after a failed read, a sample follows every `SAMPLE_PERIODS` periods."""
+SAMPLE_S, SAMPLE_PERIODS = 90.0, 6
+"""For `SAMPLE_S` after a failed read, each node gets a sample every `SAMPLE_PERIODS` periods on average."""
 
 
 @dataclass(slots=True)
@@ -63,8 +65,10 @@ class _TestedShard:
     """The oracle of the last read."""
     heartbeat: Heartbeat | None = None
     """The last heartbeat that was looked up, which the tests read again."""
-    failed_read: Tried | None = None
-    """The last read that has failed behind a load balancer. The samples ask the same oracle."""
+    failed_at: float = -inf
+    """When a read last failed or was slow behind a load balancer."""
+    failed_oracle: Oracle | None = None
+    """The oracle of that read, which the samples ask."""
     sample_at: float = inf
     """When the next sample is due. inf unless the failed oracle has answered its last read quickly."""
 
@@ -82,6 +86,10 @@ class _TestedShard:
     def last_read_at(self, client: Client) -> float:
         return self.read_at.get(client.canary.name, -inf)
 
+    def note_failure(self, at: float, oracle: Oracle | None) -> None:
+        if self.members[0].canary.is_balanced:
+            self.failed_at, self.failed_oracle = max(at, self.failed_at), oracle
+
     def plan_sample(self, read: Tried) -> None:
         """Set `sample_at` from the result of a read.
 
@@ -92,15 +100,20 @@ class _TestedShard:
         # An `excused` read has failed because of this agent, and one with a `remedy` because of the
         # configuration. Neither shows a faulty node.
         has_failed = bool(read.error) and not (read.excused or read.remedy)
-        if has_failed and self.members[0].canary.is_balanced:
-            self.failed_read = read
-        if self.failed_read is None or read.oracle is not self.failed_read.oracle:
+        if has_failed:
+            self.note_failure(read.at, read.oracle)
+        if read.oracle is not self.failed_oracle:
             return
         has_worked_quickly = not read.error and read.at < read.began_at + QUICK_S
-        if has_worked_quickly and read.at < self.failed_read.at + SAMPLE_S:
-            self.sample_at = min(self.sample_at, read.at + SAMPLE_PERIODS * self.period_s)
+        if has_worked_quickly and read.at < self.failed_at + SAMPLE_S:
+            self.sample_at = min(self.sample_at, read.at + self._sample_gap_s(read.at))
         else:
             self.sample_at = inf
+
+    def _sample_gap_s(self, now: float) -> float:
+        """Each node has a member. With little budget, the samples are as few as for `RETESTED_MIN` nodes."""
+        nodes = sum(bool(client.attached) for client in self.members) if self.budget.is_half_full(now) else 0
+        return SAMPLE_PERIODS * self.period_s / max(nodes, RETESTED_MIN)
 
 
 class RowTests:
@@ -133,6 +146,7 @@ class RowTests:
                 Alarm: self._follow_alarm,
                 Measured: self._start_due_reads,  # it comes about once a second, and serves only as a timer
                 Tried: self._note_call,
+                Trial: FailureHandler(self._note_failed_trial),
                 AuditDue: self._note_lookup,
             }
         )
@@ -154,12 +168,18 @@ class RowTests:
         # `RETEST_S`: such a shard usually gets few calls, and a read by each tester would multiply them.
         next_test_follows = call.at < call.began_at + QUICK_S and shard.period_s <= RETEST_S
         shard.next_read_at = call.at if next_test_follows else call.at + RETEST_S
+        was_planned = shard.sample_at < inf
         shard.plan_sample(call)
+        if shard.sample_at < inf and not was_planned:
+            self._nursery.start_soon(self._sample_when_due, shard, shard.sample_at)
+
+    def _note_failed_trial(self, trial: Trial) -> None:
+        """Only the judge can tell that a read was slow."""
+        if trial.is_slow and (shard := self._shard_of.get(trial.route.receiver)):
+            shard.note_failure(trial.due_at, shard.oracle)
 
     def _start_due_reads(self, event: Alarm | Measured) -> None:
         for shard in self._shards.values():
-            if event.at >= shard.sample_at:
-                self._sample_history(shard, event.at)
             # An alarm about reads needs no tests: the auditor repeats failed reads, with pauses that spare
             # the chat.
             if shard.alarm and ASPECTS[shard.alarm.kind] is not Aspect.READ:
@@ -171,12 +191,15 @@ class RowTests:
         if clients and now >= shard.next_read_at:
             self._read(shard, clients[0], shard.oracle, now, is_for_alert=True)
 
-    def _sample_history(self, shard: _TestedShard, now: float) -> None:
-        shard.sample_at = inf
+    async def _sample_when_due(self, shard: _TestedShard, due_at: float) -> None:
+        await trio.sleep_until(due_at)
+        if shard.sample_at != due_at:  # a failed read has cancelled it
+            return
+        shard.sample_at, now = inf, trio.current_time()
         clients = shard.untested(now)  # all testers, except one that has just begun a read
-        if shard.failed_read and clients:
+        if clients:
             client = min(clients, key=shard.last_read_at)
-            self._read(shard, client, shard.failed_read.oracle, now, is_for_alert=False)
+            self._read(shard, client, shard.failed_oracle, now, is_for_alert=False)
 
     def _read(
         self, shard: _TestedShard, client: Client, oracle: Oracle | None, now: float, is_for_alert: bool
