@@ -186,7 +186,7 @@ class Trial(Struct, frozen=True, gc=False):
     code: ErrorCode | None = None
     """For a send that has failed: the class of the error."""
     is_persistent: bool = False
-    """True if the node that failed this call has failed more calls in a row than chance explains."""
+    """True if chance does not explain it: a node fails call after call, or sessions end at one age."""
     is_slow: bool = False
     """True for a read that has worked within its timeout, and fails because it took unusually long."""
 

@@ -218,8 +218,8 @@ class TrialStreams:
         The lower it is, the fewer failures raise an alarm.
         """
         if event.violation or event.is_persistent:
-            # The shard broke its protocol, or a node failed more calls in a row than chance explains. The
-            # tolerated loss covers neither.
+            # The shard broke its protocol, or the failure repeats in a way that chance does not explain.
+            # The tolerated loss covers neither.
             probability = RARE
         elif event.is_slow:
             # The call worked, but took longer than its learned 99 % quantile. 2 % of healthy calls may.

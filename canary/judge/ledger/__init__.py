@@ -15,7 +15,7 @@ findings, and neither blocks or reads a clock.
     lookups.py, askers.py      what a lookup proves, and which canary makes it
     verdicts.py, settler.py    which verdict a route gets, and when
     reports.py                 the findings about a heartbeat, with closed_record.py
-    sessions.py, rollouts.py   the trials of sessions
+    sessions.py, rollouts.py   the trials of sessions, with equal_ages.py
     calls.py                   the trials of new connections and reads, with call_series.py, call_places.py,
                                reached.py and failing_reads.py
     send_places.py             the node at which a failed send counts

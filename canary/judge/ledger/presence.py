@@ -59,6 +59,8 @@ class Presence(Struct, eq=False):
     """Where that was. By the end of the period the canary may be on another node or build."""
     has_missed: bool = False
     """True if the end of its last session has cost the canary a heartbeat. The ledger sets it."""
+    has_met_age_limit: bool = False
+    """True if its last session ended at the age at which all do (`equal_ages.py`)."""
 
     @classmethod
     def of(cls, canary: Canary) -> "Presence":

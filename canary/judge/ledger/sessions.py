@@ -16,6 +16,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from math import inf
 
+from msgspec.structs import replace
+
 from canary.events import (
     UNKNOWN,
     Aspect,
@@ -29,6 +31,7 @@ from canary.events import (
     Trial,
 )
 from canary.judge.batches import Successes, flat
+from canary.judge.ledger.equal_ages import EqualAges
 from canary.judge.ledger.presence import Presence
 from canary.judge.ledger.rollouts import Rollouts
 
@@ -86,6 +89,7 @@ class Sessions:
         self._usual_down_s = down_s
         self.rollouts = defaultdict[str, Rollouts](Rollouts)
         """By shard."""
+        self._ages = defaultdict[str, EqualAges](EqualAges)
 
     # --- facts
 
@@ -140,6 +144,8 @@ class Sessions:
         presence.detach(fact)
         if session is None or fact.violation or fact.bug:
             return  # a rollout explains only the ordinary end of a session
+        others = [other.session for other in self._serving[canary.shard] if other is not presence]
+        presence.has_met_age_limit = self._ages[canary.shard].note_end(session, fact.at, others)
         if canary.node:
             return  # it stays on that node, so it cannot land on the one that restarts next
         if self.rollouts[canary.shard].explains(canary.name, session.node, fact.at, session.build):
@@ -269,7 +275,8 @@ def _failure(presence: Presence, ended: Detached | None, due_at: float, now: flo
     cause = ended or presence.detached
     reason = cause.reason if cause else ""
     violation = cause.violation if cause else False
-    return Trial(Aspect.SESSION, Kind.DETACHED, presence.route, due_at, now, labels, None, reason, violation)
+    trial = Trial(Aspect.SESSION, Kind.DETACHED, presence.route, due_at, now, labels, None, reason, violation)
+    return replace(trial, is_persistent=ended is not None and presence.has_met_age_limit)
 
 
 def _successes(presences: list[Presence], due_at: float, now: float) -> Successes:

@@ -35,7 +35,7 @@ HEADLINES = {
     ("connect", "refused"): "new connections fail",
     ("connect", "timed out"): "new connections fail",
     ("connect", "limited"): "new connections fail",
-    ("session", "cut"): "connections|disconnected",
+    ("session", "cut"): "stay connected|connections (are|were) (cut|closed)",
     ("login", "refused"): "(new connections|logins) fail",
     ("login", "timed out"): "(new connections|logins) fail",
     ("send", "refused"): "sends fail",
