@@ -13,7 +13,7 @@ marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 # For the oldest supported Python, because some packages need a later 3.11 than that of Debian 12.
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url --python-version 3.11.0
 
-.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image release lock clean
+.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image chart release lock clean
 
 FIRST_TARGETS := demo demo-jaeger test check test-heavy golden reference docs ci long clean help-all
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -143,7 +143,7 @@ servers-alone: tools-servers .venv/ready ## run the tests on Synapse and Dendrit
 nights: tools-servers .venv/ready ## play whole incidents on real chat servers, on an idle machine, and print the alerts; NIGHT=name plays one
 	@$(BIN)/pytest -v -s -n 0 "tests/servers/test_nights.py::test_night$(if $(NIGHT),[$(NIGHT)])"
 
-kubernetes: .venv/ready ## run the image and the manifests on a real Kubernetes node, through good and bad rollouts; needs root
+kubernetes: .venv/ready ## run the image and the chart on a real Kubernetes node, through good and bad rollouts; needs root
 	@$(BIN)/pytest -q -s tests/kubernetes $(call marked,kubernetes)
 
 rollouts: .venv/ready ## play those rollouts, and print their alerts and figures; PLAYS="api-memory healthy" plays these, JOBS=4 four at a time
@@ -207,7 +207,7 @@ docs: .venv/ready ## build the site from docs/ and check its links
 pictures: .venv/ready ## renew the screenshots of the documentation, from the real page during an incident
 	@$(BIN)/python -m tests.support.pictures
 
-reference: .venv/ready ## generate the pages of docs/reference/ that come from the code
+reference: .venv/ready ## generate the pages of docs/reference/ from the code, and deploy/kubernetes/ from the chart, which needs Helm
 	@$(BIN)/python -m tools.reference
 
 jaeger: .venv/ready ## download or build Jaeger, and run it on http://127.0.0.1:16686
@@ -220,6 +220,12 @@ wheel: .venv/ready ## build dist/canary_fleet-*.whl, which deploy/container/Cont
 image: .venv/ready ## build the container image with Podman, and run it through an incident; needs root
 	@$(BIN)/python tools/podman.py
 	@$(BIN)/pytest -q tests/deploy/test_image.py
+
+DIST ?= dist
+chart:           ## package the Helm chart as dist/canary-VERSION.tgz; IMAGE=REGISTRY/NAME makes that image its default
+	@helm=$$($(PYTHON) tools/helm.py) && copy=$$(mktemp -d) && trap 'rm -r "$$copy"' EXIT && cp -r deploy/helm/canary "$$copy" && \
+	$(if $(IMAGE),sed -i 's|^  repository: .*|  repository: $(IMAGE)|' "$$copy/canary/values.yaml" &&) \
+	"$$helm" package "$$copy/canary" --destination $(DIST)
 
 release: wheel   ## build the wheel and, if Docker or Podman is installed, the container image canary:VERSION
 	@engine=$$(command -v docker || command -v podman) || { echo "built $$(ls dist); no image, because neither docker nor podman is installed"; exit 0; }; \

@@ -13,9 +13,8 @@ from canary.events import Change, IncidentChanged, ProbeFact, Sent
 from canary.outputs.log.lines import json_line
 from tests.outputs.records import alarm, heartbeat, incident, settled
 from tools import python_interface
-from tools.reference import FILES, keys, schemas
+from tools.reference import FILES, chart, keys, schemas
 from tools.reference.drivers import FIXED
-from tools.reference.metrics import RULES, prometheus_rule
 from tools.reference.text import MADE, ROOT, prose, table
 
 
@@ -25,9 +24,9 @@ def test_the_committed_file_equals_the_generated_one(path):
 
 
 def test_the_rules_for_the_prometheus_operator_are_those_for_prometheus_with_other_severities():
-    rules = re.sub(r'(severity(: |="))critical', r"\1page", prometheus_rule())
+    rules = re.sub(r'(severity(: |="))critical', r"\1page", chart.rules())
     rules = re.sub(r'(severity(: |="))warning', r"\1ticket", rules)
-    assert yaml.safe_load(rules)["spec"] == yaml.safe_load(RULES.read_text())
+    assert yaml.safe_load(rules) == yaml.safe_load(chart.RULES.read_text())
 
 
 def test_every_page_that_is_marked_as_generated_has_a_generator():

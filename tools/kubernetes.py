@@ -10,6 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+import helm
 from image_base import install_base
 from installing import DebianPackage, check_disk, report, run, unpack_packages
 from servers import CENTRIFUGO, REDIS
@@ -18,10 +19,11 @@ CONDA_PACKAGES = (
     *(f"kubernetes-{part}=1.34.3" for part in ("server", "node", "client")),
     "etcd=3.4.16",
     "coredns=1.8.4",
+    "traefik=3.7.1",
 )
 CONDA_PROGRAMS = (
     *(f"kube-{part}" for part in ("apiserver", "controller-manager", "scheduler", "proxy")),
-    *("kubelet", "kubectl", "etcd", "coredns"),
+    *("kubelet", "kubectl", "etcd", "coredns", "traefik"),
 )
 UNPACKED = (
     *("containerd", "containernetworking-plugins", "catatonit"),
@@ -34,14 +36,15 @@ OF_SYSTEM = (
     DebianPackage("libdevmapper1.02.1", provides="/usr/lib/*/libdevmapper.so.1.02.1"),  # for buildah
     REDIS,
 )
-DISK_FREE_GB_MIN = 4  # the programs take 0.7 GB, and a running node 2 GB more
+DISK_FREE_GB_MIN = 4  # the programs take 1 GB, and a running node 2.5 GB more
 PLACE = Path(__file__).resolve().parent.parent / ".kubernetes"
 USR = PLACE / "usr"
 
 ALTERNATIVES = f"""Ways to get the programs of conda-forge:
   micromamba  https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html
-  download    https://kubernetes.io/releases/download/ , https://github.com/etcd-io/etcd/releases and
-              https://github.com/coredns/coredns/releases
+  download    https://kubernetes.io/releases/download/ , https://github.com/etcd-io/etcd/releases ,
+              https://github.com/coredns/coredns/releases , https://github.com/traefik/traefik/releases
+              and https://helm.sh/docs/intro/install/ . Put helm on PATH.
               Put {", ".join(CONDA_PROGRAMS)} into {USR / "bin"}
 Then run this again."""
 
@@ -55,6 +58,7 @@ def install() -> None:
         _install_conda_programs()
     for package in OF_SYSTEM:
         package.install()
+    helm.install()
     install_base()
     CENTRIFUGO.install()
 

@@ -1,5 +1,5 @@
-# Publishes a tag such as v0.5.0: the image as ghcr.io/OWNER/REPOSITORY:0.5.0, and the wheel with its lock
-# files as a release of this repository.
+# Publishes a tag such as v0.5.0: the image as ghcr.io/OWNER/REPOSITORY:0.5.0, the Helm chart as
+# oci://ghcr.io/OWNER/REPOSITORY/charts/canary, and the wheel with its lock files and the chart as a release of this repository.
 name: release
 on:
   push:
@@ -37,7 +37,11 @@ jobs:
         run: python tools/release_notes.py "$VERSION" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME" >notes.md
       - name: Play the demo in the image
         run: docker run --rm --read-only --tmpfs /tmp --cap-drop ALL --network none "canary:$VERSION" demo
-      - name: Publish both
+      - name: Package the chart, with the published image as its default
+        run: |
+          make chart IMAGE="ghcr.io/${GITHUB_REPOSITORY,,}"
+          ls "dist/canary-$VERSION.tgz"
+      - name: Publish them
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
@@ -45,4 +49,6 @@ jobs:
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
           docker tag "canary:$VERSION" "$image"
           docker push "$image"
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*.whl deploy/*.lock
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          helm push "dist/canary-$VERSION.tgz" "oci://ghcr.io/${GITHUB_REPOSITORY,,}/charts"
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md dist/*.whl dist/*.tgz deploy/*.lock

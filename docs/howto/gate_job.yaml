@@ -1,4 +1,4 @@
-# Lets Argo Rollouts run the gate as a Job. The Secret `canary-gate` has regions.toml and the chat's secret.
+# Lets Argo Rollouts run the gate as a Job. The Secret `canary-gate` has regions.toml and the variables that it names.
 apiVersion: argoproj.io/v1alpha1
 kind: AnalysisTemplate
 metadata:
@@ -18,15 +18,31 @@ spec:
             template:
               spec:
                 restartPolicy: Never
+                serviceAccountName: canary-gate
                 containers:
                   - name: gate
                     image: registry.example.com/canary:0.7.0
                     command: [canary, gate, --candidate, "{{args.candidate}}", --config, /etc/canary/regions.toml]
-                    env:
-                      - name: US_EAST_SECRET
-                        valueFrom: { secretKeyRef: { name: canary-gate, key: US_EAST_SECRET } }
+                    envFrom: [{ secretRef: { name: canary-gate } }]
                     volumeMounts:
                       - { name: config, mountPath: /etc/canary }
                 volumes:
                   - name: config
                     secret: { secretName: canary-gate }
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: canary-gate }
+---
+# The right that `kubernetes_service` needs, in the chat's namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: canary-gate }
+rules:
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: canary-gate }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: canary-gate }
+subjects: [{ kind: ServiceAccount, name: canary-gate }]

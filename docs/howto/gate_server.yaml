@@ -1,4 +1,4 @@
-# Runs gate_server.py in Kubernetes. Replace the image, the namespace and the name of the secret; see gate.md.
+# Runs gate_server.py in Kubernetes. Replace the image and the two namespaces; see gate.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: canary-gate, namespace: observability }
@@ -9,13 +9,12 @@ spec:
   template:
     metadata: { labels: { app: canary-gate } }
     spec:
+      serviceAccountName: canary-gate
       containers:
         - name: gate
           image: registry.example.com/canary:0.7.0
           command: [python, /opt/gate/gate_server.py, "8080", --config, /etc/canary/regions.toml]
-          env:
-            - name: US_EAST_SECRET
-              valueFrom: { secretKeyRef: { name: canary-gate, key: US_EAST_SECRET } }
+          envFrom: [{ secretRef: { name: canary-gate } }]
           volumeMounts:
             - { name: config, mountPath: /etc/canary }
             - { name: program, mountPath: /opt/gate }
@@ -45,3 +44,20 @@ spec:
             matchExpressions:
               - { key: kubernetes.io/metadata.name, operator: In, values: [argo-rollouts, flagger-system] }
       ports: [{ protocol: TCP, port: 8080 }]
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: { name: canary-gate, namespace: observability }
+---
+# The right that `kubernetes_service` needs, in the chat's namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: { name: canary-gate, namespace: chat }
+rules:
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: { name: canary-gate, namespace: chat }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: canary-gate }
+subjects: [{ kind: ServiceAccount, name: canary-gate, namespace: observability }]

@@ -15,11 +15,13 @@ class Pod:
     """A pod of the chat. Its times are Unix times, which Kubernetes rounds down to seconds."""
 
     name: str
-    replica_set: str
+    revision: str
+    """The name of its ReplicaSet, or of its StatefulSet's ControllerRevision."""
     address: str = ""
     ready_at: float | None = None
     deleted_at: float | None = None
     exited_at: float | None = None
+    is_stateful: bool = False
 
 
 def pods_of(watched: str) -> list[Pod]:
@@ -28,7 +30,10 @@ def pods_of(watched: str) -> list[Pod]:
     for text in re.findall(r"^\{$.*?^\}$", watched, re.MULTILINE | re.DOTALL):
         state = json.loads(text)
         metadata, status = state["metadata"], state["status"]
-        known = facts.setdefault(metadata["name"], {"replica_set": metadata["ownerReferences"][0]["name"]})
+        known = facts.setdefault(metadata["uid"], {"name": metadata["name"]})
+        for owner in metadata.get("ownerReferences", ()):
+            known["is_stateful"] = owner["kind"] == "StatefulSet"
+            known["revision"] = metadata["labels"].get("controller-revision-hash", owner["name"])
         if "podIP" in status:
             known["address"] = status["podIP"]
         for condition in status.get("conditions", ()):
@@ -40,7 +45,7 @@ def pods_of(watched: str) -> list[Pod]:
             for container in status.get("containerStatuses", ()):
                 if finished := container["state"].get("terminated", {}).get("finishedAt"):
                     known["exited_at"] = _unix_time(finished)
-    return [Pod(name, **known) for name, known in facts.items()]
+    return [Pod(**known) for known in facts.values()]
 
 
 def _unix_time(text: str) -> float:
@@ -115,9 +120,9 @@ class Figures:
         return [miss for miss, is_met in demands.items() if not is_met]
 
 
-def figures_of(messages: Sequence[Message], pods: Sequence[Pod], healthy_set: str, mode: str) -> Figures:
-    """Rate the messages. All pods that are not of the ReplicaSet `healthy_set` are bad."""
-    bad = [pod for pod in pods if pod.replica_set != healthy_set and pod.ready_at is not None]
+def figures_of(messages: Sequence[Message], pods: Sequence[Pod], healthy: str, mode: str) -> Figures:
+    """Rate the messages. All pods that are not of the revision `healthy` are bad."""
+    bad = [pod for pod in pods if pod.revision != healthy and pod.ready_at is not None]
     pages = pages_of(messages)
     page_s = recovering_s = None
     if pages:
@@ -131,7 +136,7 @@ def figures_of(messages: Sequence[Message], pods: Sequence[Pod], healthy_set: st
         names_rollout=bool(pages) and _names_rollout(pages[0], bad, mode),
         page_s=page_s,
         wrong_advice=tuple(
-            message.next_step for message in messages if _advises_wrongly(message, pods, healthy_set)
+            message.next_step for message in messages if _advises_wrongly(message, pods, healthy)
         ),
         recovering_s=recovering_s,
     )
@@ -153,17 +158,20 @@ def _names_rollout(page: Message, bad: Sequence[Pod], mode: str) -> bool:
     if (briefing["advice"] or {}).get("action") != "undo-rollout" or "undo" not in page.next_step:
         return False
     if mode == "dns":
-        return any(_has_name(briefing["changed"], pod.address) for pod in bad)
-    return all(_has_name(line, bad[0].replica_set) for line in (briefing["changed"], page.next_step))
+        return any(has_name(briefing["changed"], pod.address) for pod in bad)
+    if bad[0].is_stateful:
+        return any(has_name(briefing["changed"], pod.name) for pod in bad)
+    return all(has_name(line, bad[0].revision) for line in (briefing["changed"], page.next_step))
 
 
-def _advises_wrongly(message: Message, pods: Sequence[Pod], healthy_set: str) -> bool:
-    names = [healthy_set]
-    for pod in pods:
-        if pod.replica_set == healthy_set or (pod.deleted_at is not None and pod.deleted_at < message.at):
-            names += filter(None, [pod.name, pod.address])
-    return any(_has_name(message.next_step, name) for name in names)
+def _advises_wrongly(message: Message, pods: Sequence[Pod], healthy: str) -> bool:
+    names = {healthy, *(name for pod in pods for name in (pod.name, pod.address) if name)}
+    for pod in pods:  # the pods of a StatefulSet take over each other's names
+        is_deleted = pod.deleted_at is not None and pod.deleted_at < message.at
+        if pod.revision != healthy and not is_deleted and (pod.ready_at or 0) <= message.at:
+            names -= {pod.name, pod.address}
+    return any(has_name(message.next_step, name) for name in names)
 
 
-def _has_name(text: str, name: str) -> bool:
+def has_name(text: str, name: str) -> bool:
     return bool(re.search(rf"(?<![\w.-]){re.escape(name)}(?![\w-])", text))

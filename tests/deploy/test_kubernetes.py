@@ -10,6 +10,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from canary import __version__
 from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.journal.handover import STOP_S_MAX
@@ -121,7 +122,7 @@ def test_service_and_monitor_select_the_agent_by_its_labels_and_port():
     assert monitor["spec"]["endpoints"][0]["honorLabels"] is True
 
 
-def admitted_ports(namespace: str, name: str) -> set[str]:
+def admitted_ports(namespace: str, name: str, policy: Path = POLICY) -> set[str]:
     """Return the ports to which the policy in the namespace `default` admits a pod with this
     `app.kubernetes.io/name`.
     """
@@ -132,7 +133,7 @@ def admitted_ports(namespace: str, name: str) -> set[str]:
         is_in_namespace = labels.get("kubernetes.io/metadata.name", "default") == namespace
         return is_in_namespace and all(name in expression["values"] for expression in expressions)
 
-    rules = [rule for rule in read(POLICY)["spec"]["ingress"] if any(map(selects, rule["from"]))]
+    rules = [rule for rule in read(policy)["spec"]["ingress"] if any(map(selects, rule["from"]))]
     return {port["port"] for rule in rules for port in rule["ports"]}
 
 
@@ -148,6 +149,23 @@ def test_only_prometheus_peers_and_the_chat_may_connect_to_the_agent_each_to_its
     assert admitted_ports("monitoring", "grafana") == admitted_ports("default", "shop") == set()
 
 
+def test_only_the_chat_may_connect_to_a_scheduled_run():
+    policy = KUBERNETES / "scheduled/networkpolicy.yaml"
+    assert read(policy)["spec"]["podSelector"]["matchLabels"] == pod(CRONJOB)["metadata"]["labels"]
+    (container,) = pod(CRONJOB)["spec"]["containers"]
+    assert (
+        admitted_ports("chat", "chat", policy) == {port["name"] for port in container["ports"]} == {"hooks"}
+    )
+    assert (
+        admitted_ports("monitoring", "prometheus", policy) == admitted_ports("default", "a", policy) == set()
+    )
+
+
+def test_the_chart_has_the_version_of_canary():
+    chart = read(DEPLOY / "helm/canary/Chart.yaml")
+    assert chart["version"] == chart["appVersion"] == __version__
+
+
 def test_the_agent_accepts_the_example_configuration_with_the_example_secret():
     secrets = read(KUBERNETES / "base/secret.example.yaml")["stringData"]
     config = parse(
@@ -159,7 +177,7 @@ def test_the_agent_accepts_the_example_configuration_with_the_example_secret():
     assert [config.metrics.listen, config.probes.listen] == listeners
     service, (shard,) = read(CHAT_NODES), config.shards
     host = "{name}.{namespace}.svc.cluster.local.".format(**service["metadata"])
-    assert shard.urls == (f"http://{host}:{service['spec']['ports'][0]['port']}",)
+    assert shard.urls == (f"http://{host}:{service['spec']['ports'][0]['port']}", "https://chat.example.com")
     assert shard.address_per_node
     assert service["spec"]["clusterIP"] == "None"
 

@@ -63,7 +63,8 @@ def test_the_page_must_name_what_is_new(mode, changed, is_named):
 
 
 def test_the_times_of_a_pod_come_from_all_its_states():
-    metadata = {"name": "chat-bad-a", "ownerReferences": [{"name": "chat-bad"}]}
+    owner = {"kind": "ReplicaSet", "name": "chat-bad"}
+    metadata = {"name": "chat-bad-a", "uid": "1", "labels": {}, "ownerReferences": [owner]}
     ready = {"type": "Ready", "status": "True", "lastTransitionTime": "1970-01-01T00:01:40Z"}
     deleted = {"deletionTimestamp": "1970-01-01T00:04:20Z", "deletionGracePeriodSeconds": 60}
     exited = {"state": {"terminated": {"finishedAt": "1970-01-01T00:03:55Z"}}}
@@ -73,3 +74,13 @@ def test_the_times_of_a_pod_come_from_all_its_states():
     ]
     watched = "".join(json.dumps(state, indent=4) + "\n" for state in states)
     assert pods_of(watched + '{\n    "unfinished') == [PODS[1]]
+
+
+@pytest.mark.parametrize(("at", "is_wrong"), [(90, True), (130, False), (210, True)])
+def test_advice_about_a_name_of_a_stateful_set_is_rated_by_the_pod_that_has_it_then(at, is_wrong):
+    pods = [
+        Pod("chat-3", "chat-good", "10.0.0.1", 0, 95, 96, is_stateful=True),
+        Pod("chat-3", "chat-bad", "10.0.0.2", 100, 200, 201, is_stateful=True),
+    ]
+    figures = figures_of([message(at, "opened", "Next: take chat-3 out.")], pods, "chat-good", "api")
+    assert bool(figures.wrong_advice) == is_wrong

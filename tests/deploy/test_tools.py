@@ -33,7 +33,7 @@ AGENT = SHARED | {"Deployment", "NetworkPolicy", "Service"}
         ("eu", AGENT),
         ("us", AGENT),
         ("monitored", AGENT | {"PrometheusRule", "ServiceMonitor"}),
-        ("scheduled", SHARED | {"CronJob", "Service"}),
+        ("scheduled", SHARED | {"CronJob", "NetworkPolicy", "Service"}),
     ],
 )
 def test_kustomize_builds_every_object(name, kinds):
@@ -45,11 +45,11 @@ def test_kustomize_builds_every_object(name, kinds):
 
 
 def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting_rules(tmp_path):
-    """The third region and the second agent of the first one are copies of a folder, made as the how-to
+    """The third region and the second agent of the first one are copies of a folder, made as the README
     describes.
     """
     shutil.copytree(KUBERNETES, tmp_path / "deploy/kubernetes")
-    how_to = (ROOT / "docs/howto/kubernetes.md").read_text()
+    how_to = (KUBERNETES / "README.md").read_text()
     copying = re.findall(r"^    ((?:cp|sed) .*deploy/kubernetes/asia.*)$", how_to, re.MULTILINE)
     assert len(copying) == 2
     for command in copying:
@@ -69,7 +69,7 @@ def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting
     for name, spec in agents.items():
         (container,) = spec["template"]["spec"]["containers"]
         assert container["args"][-1] == "--region=$(CANARY_REGION)"
-        labels = {one["name"]: one["valueFrom"]["fieldRef"]["fieldPath"] for one in container["env"]}
+        labels = {one["name"]: one["valueFrom"]["fieldRef"]["fieldPath"] for one in container["env"][1:]}
         assert labels == {
             "CANARY_REGION": "metadata.labels['canary-region']",
             "CANARY_INSTANCE": "metadata.labels['canary-instance']",

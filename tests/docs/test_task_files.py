@@ -23,11 +23,6 @@ def test_a_page_shows_the_whole_shipped_file(page, name, shipped):
     assert files(page_text(page))[name] == (DEPLOY / shipped).read_text()
 
 
-def test_the_page_shows_the_shipped_headless_service():
-    shown = yaml.safe_load(files(page_text("kubernetes"))["chat-nodes.yaml"])
-    assert shown == yaml.safe_load((DEPLOY / "kubernetes/base/chat-nodes.example.yaml").read_text())
-
-
 @pytest.mark.usefixtures("rough_promises")
 @pytest.mark.parametrize("page", ["schedule", "several-regions", "kubernetes", "traces"])
 def test_the_configuration_of_an_agent_causes_no_warning(page, tmp_path):
@@ -40,6 +35,8 @@ def test_the_configuration_of_an_agent_causes_no_warning(page, tmp_path):
         "YOUR-SLACK-WEBHOOK-URL": "https://slack.invalid/hook",
     }
     task = Task(page, tmp_path, stand_ins)
+    if page == "kubernetes":
+        (tmp_path / "regions.toml").write_text(yaml.safe_load(task.read("values.yaml"))["config"])
     done = invoke("config", "--json", cwd=tmp_path, **variables(task.read("secrets")))
     assert (done.code, done.stderr) == (0, "")
     assert done.json["warnings"] == []

@@ -7,17 +7,8 @@ import sys
 from argparse import ArgumentParser
 
 from tests.kubernetes.node import node_running, obstacle
-from tests.kubernetes.plays import (
-    AT_ONCE,
-    PLAYS,
-    RESULTS,
-    Outcome,
-    Play,
-    all_misses,
-    play_all,
-    story_of,
-    table,
-)
+from tests.kubernetes.outcomes import RESULTS, Outcome, Play, story_of, table
+from tests.kubernetes.plays import AT_ONCE, PLAYS, play_all
 
 
 def main() -> int:
@@ -40,7 +31,7 @@ def main() -> int:
             print(f"== {play.name}\n{story}{table({play: outcome})}\n", flush=True)
     (RESULTS / "table.txt").write_text(f"{table(outcomes)}\n")
     print(table(outcomes))
-    return 1 if any(all_misses(play, outcome) for play, outcome in outcomes.items()) else 0
+    return 1 if any(outcome.misses for outcome in outcomes.values()) else 0
 
 
 if __name__ == "__main__":

@@ -23,15 +23,6 @@ spec:
     - port: 6379
 ---
 apiVersion: v1
-kind: Service
-metadata: { name: chat-nodes }
-spec:
-  clusterIP: None
-  selector: { app.kubernetes.io/component: chat-server }
-  ports:
-    - { name: http, port: 8080 }
----
-apiVersion: v1
 kind: ConfigMap
 metadata: { name: chat }
 data:
@@ -53,6 +44,9 @@ data:
           allow_subscribe_for_client: true
           allow_publish_for_subscriber: true
           allow_history_for_subscriber: true
+        - name: room
+          allow_subscribe_for_client: true
+          allow_publish_for_subscriber: true
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -60,10 +54,10 @@ metadata: { name: chat }
 spec:
   replicas: 4
   selector:
-    matchLabels: { app.kubernetes.io/component: chat-server }
+    matchLabels: { app.kubernetes.io/component: chat-server, colour: blue }
   template:
     metadata:
-      labels: { app.kubernetes.io/component: chat-server }
+      labels: { app.kubernetes.io/component: chat-server, colour: blue }
     spec:
       terminationGracePeriodSeconds: 60
       containers:

@@ -19,6 +19,7 @@ import yaml
 from tests.kubernetes.images import USR, load_canary, load_programs
 from tests.kubernetes.sandbox import LIB, Sandbox, new_sandbox
 from tests.support.proving import ROOT, Json
+from tools.reference.chart import helm
 
 HERE = Path(__file__).parent
 LOGS = ROOT / "build/kubernetes/node"
@@ -62,9 +63,8 @@ KUBELET = (KUBECONFIG, f"--config={SETTINGS}/kubelet.yaml", f"--node-ip={ADDRESS
 CONTAINERD = f"mount -t tmpfs none /sys/fs/cgroup && exec containerd --config={SETTINGS}/containerd.toml"
 
 # As the user of the tests, who can read their files.
-KUBECTL = """#!/bin/sh
-exec nsenter --target={pid} --net env HOME={lib} {lib}/../usr/bin/kubectl \
---kubeconfig={lib}/settings/kubeconfig "$@"
+CLIENT = """#!/bin/sh
+exec nsenter --target={pid} --net env HOME={lib} KUBECONFIG={lib}/settings/kubeconfig {program} "$@"
 """
 
 
@@ -77,7 +77,7 @@ class Namespace:
 
     @property
     def program(self) -> Path:
-        """A `kubectl` for this cluster, alone in its folder."""
+        """A `kubectl` for this cluster. Its folder also has a `helm`, and nothing else."""
         return self.sandbox.lib / "bin/kubectl"
 
     def command(self, *words: object) -> list[str]:
@@ -92,14 +92,23 @@ class Namespace:
         assert done.returncode == 0, f"{words}: {done.stdout}{done.stderr}\n{self.attempt('events').stdout}"
         return done.stdout
 
+    def helm(self, *words: object, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        command = [self.program.with_name("helm"), f"--namespace={self.name}", *map(str, words)]
+        return subprocess.run(
+            command, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+
     def apply(self, *objects: Json) -> None:
         self.kubectl("apply", "--filename=-", stdin=yaml.dump_all(objects))
 
     def get(self, kind: str, selector: str = "") -> list[Json]:
         return json.loads(self.kubectl("get", kind, f"--selector={selector}", "--output=json"))["items"]
 
-    def wait_rolled_out(self, deployment: str) -> None:
-        self.kubectl("rollout", "status", f"deployment/{deployment}", f"--timeout={WAIT_S}s")
+    def wait_rolled_out(self, name: str, kind: str = "deployment") -> None:
+        self.kubectl("rollout", "status", f"{kind}/{name}", f"--timeout={WAIT_S}s")
+
+    def address_of(self, service: str) -> str:
+        return self.kubectl("get", f"service/{service}", "--output=jsonpath={.spec.clusterIP}")
 
     def add_volume(self, claim: str) -> Path:
         """Provide a volume for a claim of this namespace, as a provisioner would. Return its folder."""
@@ -126,7 +135,8 @@ def new_namespace(node: Sandbox, name: str) -> Iterator[Namespace]:
     try:
         yield namespace
     finally:
-        namespace.attempt("delete", "deployments,replicasets,cronjobs,jobs", "--all", "--cascade=orphan")
+        owners = "deployments,replicasets,statefulsets,cronjobs,jobs"
+        namespace.attempt("delete", owners, "--all", "--cascade=orphan")
         namespace.attempt("delete", "pods", "--all", "--now")
 
 
@@ -172,10 +182,11 @@ def _write_settings(node: Sandbox) -> None:
         server.private_key_and_cert_chain_pem.write_to_path(settings / "server.pem")
         trustme.CA().private_key_pem.write_to_path(settings / "accounts.pem")
         node.hand_over(settings, SETTINGS.name)
-    kubectl = Namespace(node, "default").program
-    kubectl.parent.mkdir()
-    kubectl.write_text(KUBECTL.format(pid=node.pid, lib=node.lib))
-    kubectl.chmod(0o755)
+    (node.lib / "bin").mkdir()
+    for program in (node.lib / "../usr/bin/kubectl", helm()):
+        client = node.lib / "bin" / program.name
+        client.write_text(CLIENT.format(pid=node.pid, lib=node.lib, program=program))
+        client.chmod(0o755)
 
 
 def _start(node: Sandbox) -> None:

@@ -1,4 +1,4 @@
-"""A namespace with a chat and the shipped agent, whose alerts and pods are recorded in a folder."""
+"""A namespace with a chat, its users and an agent, whose alerts and pods are recorded in a folder."""
 
 import json
 import shutil
@@ -7,34 +7,25 @@ import subprocess
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-import yaml
-
-from tests.deploy.kustomize import KUBERNETES
-from tests.deploy.rollout_figures import Message, Pod, pods_of
-from tests.kubernetes.images import REGISTRY
-from tests.kubernetes.node import ADDRESS, HERE, Namespace, eventually, new_namespace
+from tests.deploy.rollout_figures import Message, Pod, pages_of, pods_of
+from tests.kubernetes.installing import CHAT_PODS, CHAT_SECRET, Chat, create_secret, install_chart
+from tests.kubernetes.node import ADDRESS, Namespace, eventually, new_namespace
 from tests.kubernetes.sandbox import Sandbox
+from tests.kubernetes.users import Experience, Users
 from tests.outputs.receiver import Receiver
 from tests.support.proving import Json, stop
 
-CHAT_PODS = "app.kubernetes.io/component=chat-server"
-AGENT_PODS = "app.kubernetes.io/name=canary"
-CHAT_SECRET = "a-secret-that-is-made-up-for-these-tests"
-
-PRE_STOP_S = 35
-"""Longer than DNS may list a pod that stops."""
-
-MODES = {"api": 'kubernetes_service = "{namespace}/chat-nodes"', "dns": "address_per_node = true"}
+MODES = {"api": 'kubernetes_service = "chat-nodes"', "dns": "address_per_node = true"}
 CONFIG = """
 [shards.chat]
 driver = "centrifugo"
 secret_env = "CHAT_SECRET"
 channel = "canary:heartbeats"
+public_url = "http://ingress.{namespace}.svc.cluster.local."
 url = "http://chat-nodes.{namespace}.svc.cluster.local.:8080"
 {mode}
 
@@ -43,59 +34,39 @@ kind = "webhook"
 url = "{webhook}"
 secret_env = "HOOK_SECRET"
 """
-# Many agents share the node, and the scheduler would find no room for the CPU that each requests.
-SMALL_REQUEST = [
-    {"op": "replace", "path": "/spec/template/spec/containers/0/resources/requests/cpu", "value": "10m"}
-]
+SECRETS = {"CHAT_SECRET": CHAT_SECRET, "HOOK_SECRET": f"whsec_{b64encode(bytes(32)).decode()}"}
+PLAIN_CHAT = Chat()
 
-
-def start_chat(namespace: Namespace, has_pre_stop: bool = False) -> None:
-    *others, chat = yaml.safe_load_all((HERE / "chat.yaml").read_text())
-    if has_pre_stop:
-        (container,) = chat["spec"]["template"]["spec"]["containers"]
-        container["lifecycle"] = {"preStop": {"sleep": {"seconds": PRE_STOP_S}}}
-    namespace.apply(*others)
-    namespace.wait_rolled_out("redis")  # Centrifugo exits without it
-    namespace.apply(chat)
-    namespace.wait_rolled_out("chat")
-
-
-def apply_shipped(
-    namespace: Namespace, folder: str, secrets: dict[str, str], files: dict[str, str] | None = None
-) -> None:
-    """Apply a folder of deploy/kubernetes with the node's image. `files` replace those in /etc/canary."""
-    literals = [f"{name}={secret}" for name, secret in secrets.items()]
-    overlay: Json = {
-        "resources": [f"kubernetes/{folder}"],
-        "images": [{"name": "registry.example.com/canary", "newName": f"{REGISTRY}/canary"}],
-        "secretGenerator": [{"name": "canary", "literals": literals}],
-        "patches": [{"target": {"kind": "Deployment"}, "patch": json.dumps(SMALL_REQUEST)}],
-    }
-    with TemporaryDirectory() as place:
-        if files:
-            overlay["configMapGenerator"] = [{"name": "canary", "behavior": "replace", "files": [*files]}]
-            for name, text in files.items():
-                Path(place, name).write_text(text)
-        shutil.copytree(KUBERNETES, Path(place, "kubernetes"))
-        Path(place, "kustomization.yaml").write_text(yaml.dump(overlay))
-        namespace.kubectl("apply", "--kustomize", place)
-
-
-def grant_role(namespace: Namespace) -> None:
-    for path in sorted((KUBERNETES / "role").glob("*.yaml")):
-        manifest = yaml.safe_load(path.read_text())
-        for subject in manifest.get("subjects", ()):
-            subject["namespace"] = namespace.name
-        namespace.apply(manifest)
+CALM_S = 30
+"""How long canary watches the healthy chat before a play begins."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """A chat, and an agent that has found it healthy."""
+    """A healthy chat with its users."""
 
     namespace: Namespace
+    chat: Chat
+    users: Users
     webhook: Receiver
     folder: Path
+
+    def values(self, mode: str) -> Json:
+        """Return the values of the chart."""
+        selector = self.chat.manifest()["spec"]["selector"]["matchLabels"]
+        return {
+            "config": CONFIG.format(
+                namespace=self.namespace.name, mode=MODES[mode], webhook=self.webhook.url
+            ),
+            "nodeServices": {"chat-nodes": {"selector": selector, "port": 8080}},
+        }
+
+    def start_agent(self, mode: str) -> None:
+        """Install the chart, and wait until the agent has found the chat healthy."""
+        self.note(f"install canary, which finds the pods by {mode.upper()}")
+        create_secret(self.namespace, SECRETS)
+        install_chart(self.namespace, self.values(mode), "--wait")
+        eventually(lambda: self.status().returncode == 0)
 
     def messages(self) -> list[Message]:
         """Return the agent's alerts so far. One that was sent twice counts once, as for a receiver."""
@@ -109,7 +80,7 @@ class Stage:
         return pods_of((self.folder / "pods.json").read_text())
 
     def change(self, *words: str) -> None:
-        """Run a command of kubectl on the chat's Deployment, which `words` name as `deployment/chat`."""
+        """Run a command of kubectl, and note it for the story."""
         self.note(f"kubectl {' '.join(words)}")
         self.namespace.kubectl(*words)
 
@@ -129,13 +100,36 @@ class Stage:
         while not are_enough(self.messages()) and time.monotonic() < give_up_at:
             time.sleep(0.5)
 
-    @contextmanager
-    def cut_off_from_redis(self, address: str) -> Iterator[None]:
-        """Drop the packets of a pod to Redis during the block."""
-        table = f"inet {self.namespace.name}"
-        rule = f"ip saddr {address} tcp dport 6379 drop"
+    def wait_page(self, since: float, within_s: float) -> Message | None:
+        """Return the first page after a Unix time."""
+
+        def first(messages: list[Message]) -> Message | None:
+            return next((page for page in pages_of(messages) if page.at >= since), None)
+
+        self.wait_messages(first, within_s)
+        return first(self.messages())
+
+    def wait_rolled_out(self) -> None:
+        self.namespace.wait_rolled_out("chat", self.chat.kind)
+
+    def note_users(self, since: float) -> Experience:
+        experience = self.users.since(since)
+        self.note(f"users in the last {time.time() - since:.0f} s: {experience}")
+        return experience
+
+    def cut_off_from_redis(self, address: str) -> AbstractContextManager[None]:
         self.note(f"cut {address} off from Redis")
-        chain = f"chain cut {{ type filter hook forward priority 0; {rule}; }}"
+        return self._dropping("forward", f"ip saddr {address} tcp dport 6379")
+
+    def failing_probes(self, address: str) -> AbstractContextManager[None]:
+        """Keep the kubelet from reaching a pod, which turns unready and goes on serving."""
+        self.note(f"let the readiness probe of {address} fail")
+        return self._dropping("output", f"ip daddr {address} tcp dport 8080")
+
+    @contextmanager
+    def _dropping(self, hook: str, packets: str) -> Iterator[None]:
+        table = f"inet {self.namespace.name}-{hook}"
+        chain = f"chain cut {{ type filter hook {hook} priority 0; {packets} drop; }}"
         self.namespace.sandbox.run("nft", f"table {table} {{ {chain}; }}")
         try:
             yield
@@ -167,27 +161,27 @@ class Stage:
 
 
 @contextmanager
-def new_stage(node: Sandbox, folder: Path, mode: str, has_pre_stop: bool = False) -> Iterator[Stage]:
+def stage_without_agent(node: Sandbox, folder: Path, chat: Chat) -> Iterator[Stage]:
     """Set a stage in a namespace that is named like `folder`. What was in that folder is deleted."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     with ExitStack() as stack:
-        with node.network():
-            webhook = stack.enter_context(Receiver(host=ADDRESS))
         namespace = stack.enter_context(new_namespace(node, folder.name))
-        start_chat(namespace, has_pre_stop)
+        chat.start(namespace)
         watch = namespace.command("get", "pods", f"--selector={CHAT_PODS}", "--watch", "--output=json")
         with (folder / "pods.json").open("w") as record:
             stack.callback(stop, subprocess.Popen(watch, stdout=record))
-        stage = Stage(namespace, webhook, folder)
-        stage.note(f"start canary, which finds the pods by {mode.upper()}")
+        with node.network():
+            webhook = stack.enter_context(Receiver(host=ADDRESS))
+            users = stack.enter_context(Users(namespace.address_of("ingress"), CHAT_SECRET).chatting())
+        stage = Stage(namespace, chat, users, webhook, folder)
+        stage.note("the users are connected")
         stack.callback(stage.keep, namespace.add_volume("canary-journal") / "canary.sqlite")
-        if mode == "api":
-            grant_role(namespace)
-        source = MODES[mode].format(namespace=namespace.name)
-        config = CONFIG.format(namespace=namespace.name, mode=source, webhook=webhook.url)
-        secrets = {"CHAT_SECRET": CHAT_SECRET, "HOOK_SECRET": f"whsec_{b64encode(bytes(32)).decode()}"}
-        apply_shipped(namespace, "agent", secrets, {"regions.toml": config})
-        namespace.wait_rolled_out("canary")
-        eventually(lambda: stage.status().returncode == 0)
+        yield stage
+
+
+@contextmanager
+def new_stage(node: Sandbox, folder: Path, mode: str, chat: Chat = PLAIN_CHAT) -> Iterator[Stage]:
+    with stage_without_agent(node, folder, chat) as stage:
+        stage.start_agent(mode)
         yield stage

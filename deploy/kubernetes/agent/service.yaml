@@ -1,3 +1,4 @@
+# Made by `make reference` from deploy/helm/canary/templates/service.yaml
 apiVersion: v1
 kind: Service
 metadata:
@@ -5,13 +6,13 @@ metadata:
   labels:
     app.kubernetes.io/name: canary
 spec:
-  publishNotReadyAddresses: true    # the metrics matter most while the agent cannot judge
+  publishNotReadyAddresses: true    # the metrics matter most while the agent cannot judge, and webhooks come seconds after its start
   selector:
     app.kubernetes.io/name: canary
   ports:
     - name: metrics
       port: 9464
       targetPort: metrics
-    - name: hooks
+    - name: hooks                   # for the chat's webhooks and push notifications: `[probes] url`
       port: 9465
       targetPort: hooks

@@ -1,5 +1,5 @@
-# An example of the headless Service whose name regions.toml has as `url`. It has one address for each ready pod of the chat. No
-# kustomization includes it, because it belongs to the chat: change namespace, selector and port to yours, and apply it.
+# Made by `make reference` from deploy/helm/canary/templates/nodeservice.yaml
+# Lists the pods of the chat. Its name in DNS has one address for each ready pod.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,7 +8,7 @@ metadata:
 spec:
   clusterIP: None
   selector:
-    # Not `app`, `name` or `app.kubernetes.io/name`: Flagger changes one of these on the pods that serve.
+    # Not `app`, `name` or `app.kubernetes.io/name` with Flagger, which changes one of these on the pods that serve.
     app.kubernetes.io/component: chat-server
   ports:
     - name: http

@@ -1,3 +1,4 @@
+# Made by `make reference` from deploy/helm/canary/templates/serviceaccount.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,3 +1,4 @@
+# Made by `make reference` from deploy/helm/canary/templates/volume.yaml
 # The journal must outlast the pod. Without it the next pod, or the next scheduled run, pages again for an incident that is still open,
 # and never resolves it.
 apiVersion: v1

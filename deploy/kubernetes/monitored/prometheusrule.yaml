@@ -1,9 +1,10 @@
-# Made by `make reference` from monitoring/rules/canary.yml: change that file. It explains the rules and how to set the address of the runbooks.
+# Made by `make reference` from deploy/helm/canary/templates/prometheusrule.yaml
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: canary
 spec:
+  # Made by `make reference` from monitoring/rules/canary.yml, which explains the rules.
   groups:
     # --- the service level: availability -----------------------------------------------------------------------------
     #

@@ -14,16 +14,19 @@ patches:
       kind: Deployment
     patch: |-
       - op: add
-        path: /spec/template/spec/containers/0/env
+        path: /spec/template/spec/containers/0/env/-
         value:
-          - name: CANARY_REGION
-            valueFrom:
-              fieldRef:
-                fieldPath: metadata.labels['canary-region']
-          - name: CANARY_INSTANCE
-            valueFrom:
-              fieldRef:
-                fieldPath: metadata.labels['canary-instance']
+          name: CANARY_REGION
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['canary-region']
+      - op: add
+        path: /spec/template/spec/containers/0/env/-
+        value:
+          name: CANARY_INSTANCE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['canary-instance']
       - op: add
         path: /spec/template/spec/containers/0/args/-
         value: --region=$(CANARY_REGION)

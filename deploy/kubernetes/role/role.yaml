@@ -1,5 +1,5 @@
-# The one right that `kubernetes_service` needs. No kustomization includes this folder, because it belongs into the chat's namespace:
-#     kubectl apply -n chat -f deploy/kubernetes/role
+# Made by `make reference` from deploy/helm/canary/templates/role.yaml
+# The one right that `kubernetes_service` needs, in the chat's namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -1,3 +1,4 @@
+# Made by `make reference` from deploy/helm/canary/templates/rolebinding.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
@@ -8,5 +9,5 @@ roleRef:
   name: canary
 subjects:
   - kind: ServiceAccount
-    name: canary                    # a region's agent has its suffix, as in `canary-eu`
-    namespace: default              # the agent's namespace
+    name: canary
+    namespace: default

@@ -1,3 +1,4 @@
+# Made by `make reference` from deploy/helm/canary/templates/cronjob.yaml
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -19,34 +20,15 @@ spec:
         spec:
           restartPolicy: Never
           serviceAccountName: canary
-          automountServiceAccountToken: true    # only `kubernetes_service` uses it, with the right in ../role
+          automountServiceAccountToken: true    # only `kubernetes_service` uses it, with the right of the Role
           terminationGracePeriodSeconds: 60
           securityContext:
+            fsGroup: 10001
+            runAsGroup: 10001
             runAsNonRoot: true
             runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
             seccompProfile:
               type: RuntimeDefault
-          containers:
-            - name: canary
-              image: registry.example.com/canary:0.7.0
-              args: [run, --for, 2m, --config, /etc/canary/regions.toml, --journal, /var/lib/canary/canary.sqlite]
-              envFrom:
-                - secretRef:
-                    name: canary
-              resources:
-                requests: { cpu: 250m, memory: 256Mi }
-                limits: { memory: 512Mi }
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities:
-                  drop: [ALL]
-              volumeMounts:
-                - { name: config, mountPath: /etc/canary, readOnly: true }
-                - { name: journal, mountPath: /var/lib/canary }
-                - { name: tmp, mountPath: /tmp }
           volumes:
             - name: config
               configMap:
@@ -57,3 +39,31 @@ spec:
             - name: tmp
               emptyDir:
                 sizeLimit: 64Mi
+          containers:
+            - name: canary
+              image: registry.example.com/canary:0.7.0
+              terminationMessagePolicy: FallbackToLogsOnError   # `kubectl describe pod` shows why it has exited
+              env:
+                - { name: CANARY_CONFIG, value: /etc/canary/regions.toml }   # also for `kubectl exec`
+              envFrom:
+                - secretRef:
+                    name: canary
+              resources:
+                limits:
+                  memory: 512Mi
+                requests:
+                  cpu: 250m
+                  memory: 256Mi
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities:
+                  drop: [ALL]
+              volumeMounts:
+                - { name: config, mountPath: /etc/canary, readOnly: true }
+                - { name: journal, mountPath: /var/lib/canary }
+                - { name: tmp, mountPath: /tmp }
+              args: [run, --for, 2m, --config, /etc/canary/regions.toml, --journal, /var/lib/canary/canary.sqlite]
+              ports:
+                - name: hooks               # open only if a function needs `[probes] listen`
+                  containerPort: 9465

@@ -5,4 +5,5 @@ kind: Kustomization
 resources:
   - ../base
   - cronjob.yaml
+  - networkpolicy.yaml
   - service.yaml

@@ -1,12 +1,15 @@
-# Leads the chat's webhooks and push notifications to the run that is active: `[probes] url` of regions.toml.
+# Made by `make reference` from deploy/helm/canary/templates/service.yaml
 apiVersion: v1
 kind: Service
 metadata:
   name: canary
+  labels:
+    app.kubernetes.io/name: canary-scheduled
 spec:
-  publishNotReadyAddresses: true    # the first probe is sent seconds after the start
+  publishNotReadyAddresses: true    # the metrics matter most while the agent cannot judge, and webhooks come seconds after its start
   selector:
     app.kubernetes.io/name: canary-scheduled
   ports:
-    - name: hooks
+    - name: hooks                   # for the chat's webhooks and push notifications: `[probes] url`
       port: 9465
+      targetPort: hooks

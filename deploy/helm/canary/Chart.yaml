@@ -1,0 +1,7 @@
+apiVersion: v2
+name: canary
+description: Test clients that send messages through a chat, and alert within seconds when delivery fails
+type: application
+version: 0.7.0
+appVersion: 0.7.0
+keywords: [chat, monitoring, synthetic]
