@@ -162,7 +162,7 @@ class Watch:
 
         self._pager = self._make_pager(config, detection, canaries, remote_senders, routes_by_shard)
         self._detector = self._pager.detector
-        self._way_in = WayInWatch(config, self._pager.timeline)
+        self._way_in = WayInWatch(config, self._pager.timeline, is_brief)
         self._text_rows = TextRows(self._pager.diagnosis.guard, owner.failures)
         self._crashes = Crashes(self._pager.timeline)
         self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)

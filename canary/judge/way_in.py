@@ -70,11 +70,13 @@ REFUSED_IN_A_ROW = 5
 class WayInWatch:
     """Pass the ledger's findings through `sift` on their way to the pager, and each fact to `observe`.
 
-    At least once in each period, pass the results of `release` and `take_back` to the pager.
+    At least once in each period, pass the results of `release` and `take_back` to the pager. Nothing is
+    held in a spot check (`is_brief`), which could end before its release.
     """
 
-    def __init__(self, config: Config, timeline: Timeline) -> None:
-        watched = {canary.shard for canary in timeline.canaries.values() if canary.is_at_way_in}
+    def __init__(self, config: Config, timeline: Timeline, is_brief: bool) -> None:
+        canaries = () if is_brief else timeline.canaries.values()
+        watched = {canary.shard for canary in canaries if canary.is_at_way_in}
         self._canaries = timeline.canaries
         self._shards = {name: _ShardWayIn(config, config.shard(name), timeline) for name in sorted(watched)}
 

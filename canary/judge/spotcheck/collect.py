@@ -155,6 +155,9 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     nodes, but also locates failures of the other rows.
     """
     judged = [settled for settled in _last_verdicts(events) if settled.verdict in JUDGED]
+    on_nodes = [settled for settled in judged if not settled.labels.is_through_way_in]
+    if any(settled.verdict in FAILED for settled in on_nodes):
+        judged = on_nodes  # the way in leads to these nodes, and fails with them
     rates = rates_of((settled.labels, settled.verdict in FAILED) for settled in judged)
     # If the statistics of `explain` find no place, `completed` names the nodes at which all deliveries fail.
     # A check has few heartbeats, so one failure on each path is enough for that.

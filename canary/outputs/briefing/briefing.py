@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     UNKNOWN,
+    WAY_IN,
     Activity,
     Incident,
     Kind,
@@ -244,7 +245,8 @@ def spot_briefing(
     row = leading_row(rows)
     place = scope_place(scope, kind, topology, rows, pattern)
     if down:
-        place = replace(place, down=down, working=working, others_work=False)
+        is_way_in = down == (WAY_IN,) and bool(working)
+        place = replace(place, down=down, working=working, others_work=False, is_way_in=is_way_in)
     findings = Findings(place, kind, row, topology, doubted_steps=doubted_steps)
     advice = advice_for(findings)
     return Briefing(
