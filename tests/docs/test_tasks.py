@@ -47,7 +47,7 @@ FAILURE_LINES = (
     "✗ receive  12 of 54 missing",
 )
 DEPLOY_LINES = (
-    "Where: messages sent through us-east-2 to clients of other nodes. All other paths work.",
+    "Where: messages sent through us-east-2 to clients of other nodes. The other tests work.",
     "Changed: us-east-2 got build local-fanout ...",
     "Next: roll back local-fanout.",
 )

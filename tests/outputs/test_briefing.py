@@ -4,20 +4,30 @@ The texts are in tests/golden/briefings.txt; the other tests check what holds fo
 """
 
 import re
+from itertools import pairwise
 
 import pytest
 from msgspec.structs import replace
 
 from canary.events import (
     Activity,
+    Basis,
+    ConnectedNode,
     Deploy,
+    Doubt,
     Episode,
+    ErrorClass,
+    ErrorCode,
     FailingUsers,
     Form,
     FunctionPart,
     Incident,
     Kind,
+    Method,
+    NodeChange,
     NodeCoverage,
+    NodeEvent,
+    NodeRollout,
     Outage,
     Pattern,
     Rate,
@@ -270,6 +280,92 @@ def test_a_new_build_that_works_on_other_nodes_is_mentioned_but_not_blamed():
     assert "b2" in briefing(cleared).changed
     assert briefing(cleared).advice == Advice(Remedy.TAKE_OUT, ("us-2",))
     assert briefing(replace(cleared, scope=FAN_OUT)).advice == Advice(Remedy.ROLL_BACK, ("b2",))
+
+
+def doubted(where: Scope, doubt: Doubt) -> Scope:
+    basis = Basis(Method.RATES, Rate(3, 3), Rate(0, 6), 9.0, doubt)
+    return replace(where, rules=tuple(replace(rule, basis=basis) for rule in where.rules))
+
+
+@pytest.mark.parametrize("deploys", [(), (deploy("us-2", 60),)])
+@pytest.mark.parametrize(
+    ("doubt", "action"), [(Doubt.CHANCE, Remedy.READ_LOGS), (Doubt.ONE_ACCOUNT, Remedy.TRY_OTHER_ACCOUNT)]
+)
+def test_production_is_not_changed_for_an_uncertain_place(doubt, action, deploys):
+    assert briefing(failure(ONE_NODE, deploys=deploys)).advice.action.changes_production
+    brief = briefing(failure(doubted(ONE_NODE, doubt), deploys=deploys))
+    assert brief.advice == Advice(action, ("us-2",))
+    assert_golden("briefings", f"doubt: {doubt.value}", brief.where)
+
+
+@pytest.mark.parametrize("doubt", Doubt)
+@pytest.mark.parametrize(("node", "is_certain"), [("us-2", True), ("us-1", False)])
+def test_a_failure_that_begins_with_a_deploy_on_its_node_is_no_chance(doubt, node, is_certain):
+    brief = briefing(failure(doubted(ONE_NODE, doubt), deploys=(deploy(node, 1),)))
+    assert (brief.advice == Advice(Remedy.ROLL_BACK, ("b2",))) is is_certain
+
+
+@pytest.mark.parametrize(
+    ("builds", "after_s", "advice"),
+    [
+        ("b1 b2 b3", (-5, 60), Advice(Remedy.ROLL_BACK, ("b3",), "b1")),
+        ("b1 b2 b1", (-60, -5), Advice(Remedy.ROLL_BACK, ("b1",))),
+        ("b1 b2 b1", (-5, 60), Advice(Remedy.CHECK_SERVERS)),
+    ],
+)
+def test_a_rollback_neither_leads_to_the_running_build_nor_undoes_a_rollback(builds, after_s, advice):
+    steps = zip(pairwise(builds.split()), after_s, strict=True)
+    deploys = tuple(Deploy("us", "us-1", build, was, ONSET + wait_s) for (was, build), wait_s in steps)
+    down = failure(EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, deploys=deploys, cleared_builds=("b2",))
+    assert briefing(down).advice == advice
+
+
+BAD_SET, GOOD_SET = "chat-5c6b7f9d84", "chat-7d9f8b6c5d"
+
+
+@pytest.mark.parametrize(
+    ("replica_set", "later", "is_first_connected", "action"),
+    [
+        (BAD_SET, BAD_SET, False, Remedy.UNDO_ROLLOUT),
+        (BAD_SET, GOOD_SET, True, Remedy.CHECK_ROLLOUT),
+        ("", GOOD_SET, True, Remedy.UNDO_ROLLOUT),
+        ("", GOOD_SET, False, Remedy.CHECK_ROLLOUT),
+    ],
+)
+def test_a_rollout_whose_nodes_are_being_replaced_is_not_undone_again(
+    replica_set, later, is_first_connected, action
+):
+    nodes = f"{BAD_SET}-bbbbb", f"{later}-ccccc"
+    rollout = NodeRollout((NodeChange("us", nodes[0], NodeEvent.JOINED, ONSET),), replica_set, nodes, True)
+    connected = tuple(ConnectedNode(name, "") for name in nodes[not is_first_connected :])
+    measured = (ShardResults("us", (), (), connected_nodes=connected),)
+    brief = briefing(failure(EVERYWHERE, deploys=(), rollout=rollout, measured=measured))
+    assert brief.advice.action is action
+
+
+def refusing(code: ErrorCode, receive: RowState = RowState.OK, **changes) -> Incident:
+    kinds = ((Kind.UNCONNECTABLE, 9),)
+    rows = (
+        ResultRow(Activity.CONNECT, RowState.FAILING, 9, 9, kinds=kinds, code=code, alarm=RowAlarm.OWN),
+        ResultRow(Activity.RECEIVE, receive, 36, latency_s=0.02),
+    )
+    measured = (ShardResults("us", rows, rows),)
+    return failure(EVERYWHERE, Kind.UNCONNECTABLE, deploys=(), measured=measured, **changes)
+
+
+@pytest.mark.parametrize(
+    ("status", "receive", "names_key"),
+    [(503, RowState.OK, True), (400, RowState.OK, False), (503, RowState.UNTESTED, False)],
+)
+def test_a_limit_is_suspected_only_if_its_error_fits_and_open_connections_work(status, receive, names_key):
+    code = ErrorCode(ErrorClass.HTTP_STATUS, status)
+    brief = briefing(refusing(code, receive, limit_code=code, sessions=9))
+    assert ("`canaries`" in brief.next_step) is names_key
+
+
+@pytest.mark.parametrize(("vacant", "text"), [(NOTHING, "ok, 20 ms"), (Rate(1, 3), "ok where tested, 20 ms")])
+def test_a_row_is_ok_only_for_the_nodes_that_have_a_test_client(vacant, text):
+    assert briefing(refusing(ErrorCode(ErrorClass.TIMEOUT), vacant_nodes=vacant)).rows[1].text == text
 
 
 def test_the_cause_at_the_end_of_an_error_is_kept():

@@ -204,7 +204,7 @@ def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
     outages = (Outage("us", ("n2",), 3, False),)
     brief = briefing(measured(Kind.DETACHED, NOWHERE, refused, builds="1-1", outages=outages))
     assert brief.where == "Where: n2 refuses logins. n1 and n3 work."
-    assert brief.advice == Advice(Remedy.TAKE_OUT, ("n2",))
+    assert brief.advice == Advice(Remedy.TRY_OTHER_ACCOUNT, ("n2",))
 
 
 def test_no_function_has_the_name_of_another_row():
@@ -314,8 +314,10 @@ def test_a_node_that_is_down_is_not_named_a_second_time():
     assert "Where: n3 is down. Also at n2." in briefing(record).text
 
 
-@pytest.mark.parametrize("paged", [(18, 100), (1, 6)])
-@pytest.mark.parametrize(("missing", "is_news"), [(17, False), (30, True)])
+@pytest.mark.parametrize(
+    ("paged", "missing", "is_news"),
+    [((18, 100), 17, False), ((18, 100), 33, True), ((1, 6), 33, False), ((1, 6), 66, True)],
+)
 def test_a_higher_peak_is_news_only_if_the_headline_differs(paged, missing, is_news):
     def claim(missing: int, tests: int, worst: int):
         row = failing(Kind.UNDELIVERED, missing, tests, alarm=RowAlarm.OWN)

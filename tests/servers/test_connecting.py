@@ -104,7 +104,7 @@ def refuse_all(status: int):
 
 
 FAULTS = {
-    "wrong secret": (restart_with_wrong_secret, "take n4 out"),
+    "wrong secret": (restart_with_wrong_secret, "at n4"),
     "hang": (lambda balancer: balancer.redirect("n4", SILENT, PORT), "new connections fail"),
     "certificate": (lambda balancer: balancer.redirect("n4", DOOR, EXPIRED_PORT), "chat's certificate"),
     "503": (refuse_all(503), "HTTP 503"),

@@ -26,7 +26,7 @@ HEALED_WITHIN_S = 90.0
 
 
 HOW_TO = ROOT / "docs" / "howto" / "matrix.md"
-US_TO_EU = "Where: messages sent through us to clients of eu. All other paths work."
+US_TO_EU = "Where: messages sent through us to clients of eu. The other tests work."
 
 
 @pytest.mark.parametrize("turn", ROUNDS)

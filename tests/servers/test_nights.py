@@ -84,7 +84,8 @@ def test_night(name: str, tmp_path: Path):
     assert stages.count("PAGE") == night.pages
     # A function that makes only a ticket may be the first to show the cause.
     assert on_call.subjects("TICKET") <= on_call.subjects("PAGE")
-    assert stages[-2:] == (["RECOVERING", "RESOLVED"] if night.pages else [])
+    assert stages[-1:] == (["RESOLVED"] if night.pages else [])
+    assert stages.count("RECOVERING") == (stages.count("RESOLVED") if night.pages else 0)
     assert "configuration error" not in on_call.agent.err.read_text()
 
 

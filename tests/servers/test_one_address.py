@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.servers, pytest.mark.long]
 
 WAYS = [(kind, method) for kind in (Nginx, HaProxy) for method in kind.methods]
 RESTART_WAYS = WAYS + [(RetryingNginx, method) for method in RetryingNginx.methods]
-STEP_S, REPORTED_WITHIN_S = 15.0, 600.0
+STEP_S, ADVISED_WITHIN_S, REPORTED_WITHIN_S = 15.0, 90.0, 600.0
 
 
 def require_page(on_call: OnCall, node: str, since_wall: float, advice: str = "") -> None:
@@ -26,7 +26,9 @@ def require_page(on_call: OnCall, node: str, since_wall: float, advice: str = ""
     on_call.note(f"paged after {page['wall'] - since_wall:.1f} s")
     time.sleep(STEP_S)
     assert page["kind"] == "undelivered"
-    assert (advice or f"take {node} out") in page["description"]
+    assert node in page["description"]
+    words = advice or f"take {node} out"  # an update has that if the page came before the place was certain
+    wait_until(lambda: any(words in one["description"] for one in on_call.messages()), ADVISED_WITHIN_S)
     assert on_call.messages("PAGE", "RECOVERING", "RESOLVED") == [page]
 
 

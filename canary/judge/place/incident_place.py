@@ -32,6 +32,7 @@ from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
 from canary.judge.record.rates import NEARLY_ALL
 from canary.judge.share.leading import TESTS_MIN, leading_row
 from canary.judge.share.sums import stated_rows
+from canary.judge.timeline.rollouts import SOON_S, WORKED_S
 
 
 def incident_place(incident: Incident) -> Place:
@@ -41,11 +42,23 @@ def incident_place(incident: Incident) -> Place:
     match incident.subject:
         case FailingUsers() as users:
             return Place(users=users)
-        case FailingFunction():
-            return replace(_functions_place(incident), network=incident.path)
+        case FailingFunction():  # its first probe after a change may come much later
+            place, within_s = _functions_place(incident), SOON_S
         case FailingDelivery():
-            return replace(_delivery_place(incident), network=incident.path)
-    return Place()
+            place, within_s = _delivery_place(incident), WORKED_S
+        case _:
+            return Place()
+    # Neither chance nor an account explains why a failure begins just when its nodes are changed.
+    began_with_change = any(abs(wall - incident.onset_wall) <= within_s for wall in _changes(incident, place))
+    return replace(place, network=incident.path, doubt=None if began_with_change else place.doubt)
+
+
+def _changes(incident: Incident, place: Place) -> list[float]:
+    """Return when the failing nodes got a build, or were started by a suspect rollout."""
+    walls = [deploy.wall for deploy in incident.deploys if deploy.node in place.nodes]
+    if incident.rollout and incident.rollout.is_suspect:
+        walls += [start.wall for start in incident.rollout.starts]
+    return walls
 
 
 def _functions_place(incident: Incident) -> Place:

@@ -59,8 +59,6 @@ class Place(Struct, frozen=True):
     users: FailingUsers | None = None
     refuses_logins: bool = False
     """True if the nodes of `down` answer, and refuse the login."""
-    has_unnamed_end: bool = False
-    """True if only the senders' or only the receivers' nodes have names, so that paths may be untested."""
     is_way_in: bool = False
     """True if each failed test has gone through the shard's `public_url`, so that the nodes work."""
     doubt: Doubt | None = None
@@ -100,13 +98,11 @@ def scope_place(
 ) -> Place:
     """Return the place of a scope. The `rows` only show whether all other tests work."""
     rules = [rule for rule in scope.rules if rule.conjunctions and not _is_in_pattern(rule, pattern)]
-    names_only_one_end = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
     paths_by_rule = [rule_paths(rule, kind, topology, function) for rule in rules]
     place = Place(
         joined_paths(paths for paths in paths_by_rule if paths is not None),
         has_rivals=any(len(explanations(rule)) > 1 for rule in rules),
         pattern=pattern,
-        has_unnamed_end=names_only_one_end and topology.is_balanced,
         is_way_in=_is_at_way_in(scope, rows),
         doubt=next((rule.doubt for rule in rules if rule.doubt), None),
     )

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from canary.outputs.alerts.retries import RETRY_FIRST_S
 from canary.outputs.alerts.shared import MISSING_S
-from canary.outputs.news.situation import WORSE_S
+from canary.outputs.news.situation import PAUSE_S
 
 POLL_S = 0.5
 """Pause between two reads of the journal. A read takes a thread 0.1 ms."""
@@ -30,4 +30,4 @@ class AlertTimes:
     retry_first_s: float = RETRY_FIRST_S
     refresh_s: float = REFRESH_S
     missing_s: float = MISSING_S
-    worse_s: float = WORSE_S
+    pause_s: float = PAUSE_S

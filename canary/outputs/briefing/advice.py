@@ -7,7 +7,17 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import ErrorClass, ErrorCode, Kind, NodeCoverage, ResultRow, Topology, Unobserved
+from canary.events import (
+    Activity,
+    ErrorClass,
+    ErrorCode,
+    Kind,
+    NodeCoverage,
+    ResultRow,
+    RowState,
+    Topology,
+    Unobserved,
+)
 from canary.events.heartbeats import Word
 from canary.functions import TEXT
 from canary.judge.place.place import Place
@@ -15,6 +25,9 @@ from canary.outputs.briefing.suspect_changes import Suspects
 
 NEW_NODES = "the new nodes"
 """The name in an advice for the nodes of a rollout."""
+
+LIMIT_STATUSES = (429, 503)
+"""The HTTP statuses with which proxies refuse too many connections. 503 is the default of nginx."""
 
 
 class Remedy(Word):
@@ -56,6 +69,13 @@ class Remedy(Word):
     CHECK_PROXY = "check-proxy"
     AWAIT_TESTS = "await-tests"
     READ_CHAT_LOGS = "read-chat-logs"
+    CHECK_ROLLOUT = "check-rollout"
+    TRY_OTHER_ACCOUNT = "try-other-account"
+
+    @property
+    def changes_production(self) -> bool:
+        """True if it does harm at the wrong place. All other remedies only have the reader look."""
+        return self in (Remedy.ROLL_BACK, Remedy.UNDO_ROLLOUT, Remedy.TAKE_OUT, Remedy.RECONNECT_CLIENTS)
 
 
 class Advice(Struct, frozen=True):
@@ -96,7 +116,7 @@ class Findings(NamedTuple):
     is_alert: bool = False
     """True permits the general advice of the last two `STEPS`. It is False in a spot check, which has steps
     of its own for that case."""
-    connect_row: ResultRow | None = None
+    rows: tuple[ResultRow, ...] = ()
     sessions: int = 0
     """How many sessions the test clients hold."""
     limit_code: ErrorCode | None = None
@@ -106,12 +126,17 @@ class Findings(NamedTuple):
     def may_be_at_limit(self) -> bool:
         """True if canary's own sessions may have used up a limit on connections.
 
-        A trial has then met a limit, new connections fail with the same error, and no node explains that.
+        A trial has then met a limit, and new connections fail with the same error, which is one that a limit
+        gives. No node explains that, and the open connections get their messages.
         """
-        row = self.connect_row
-        if row is None or not row.failed or self.limit_code is None or not self.sessions:
+        rows = {row.activity: row for row in self.rows}
+        connect, receive, code = rows.get(Activity.CONNECT), rows.get(Activity.RECEIVE), self.limit_code
+        if connect is None or receive is None or code is None or not self.sessions:
             return False
-        return row.code == self.limit_code and not self.place.nodes
+        if code.status and code.status not in LIMIT_STATUSES:
+            return False
+        is_refused_alike = connect.failed > 0 and connect.code == code
+        return is_refused_alike and receive.state is RowState.OK and not self.place.nodes
 
     @property
     def error_class(self) -> ErrorClass | None:

@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from canary.events import (
     UNKNOWN,
     WAY_IN,
-    Activity,
     Incident,
     Kind,
     Pattern,
@@ -140,8 +139,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     """
     findings = findings_of(incident)
     place = findings.place
-    needs_advice = incident.closed_in_doubt or not incident.has_stopped
-    advice = advice_for(findings) if needs_advice else None
+    advice = incident_advice(incident, findings)
     changed = changed_text(incident, place) if findings.kind else ""  # a ticket about nodes has no kind
     return Briefing(
         headline=headline(incident, shown_s),
@@ -158,6 +156,12 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         untested=_untested_text(incident),
         maintenance=_maintenance_text(incident),
     )
+
+
+def incident_advice(incident: Incident, findings: Findings) -> Advice | None:
+    """Return the next step, or None if the failure has stopped and there is nothing to do."""
+    needs_advice = incident.closed_in_doubt or not incident.has_stopped
+    return advice_for(findings) if needs_advice else None
 
 
 def _before_text(incident: Incident, shown_s: float) -> str:
@@ -195,7 +199,6 @@ def findings_of(incident: Incident) -> Findings:
     first_part = described_parts(incident)[0]
     place = incident_place(incident)
     rows = result_rows(incident)
-    rows_by_activity = {row.activity: row for row in rows}
     named_restarting = tuple(name for name in incident.restarting if name != UNKNOWN)
     return Findings(
         place=place,
@@ -211,7 +214,7 @@ def findings_of(incident: Incident) -> Findings:
         unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
         has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
-        connect_row=rows_by_activity.get(Activity.CONNECT),
+        rows=rows,
         sessions=incident.sessions,
         limit_code=incident.limit_code,
         is_alert=True,

@@ -1,6 +1,7 @@
 """The table that chooses the next step from measured facts. The first step that fits decides.
 
-An alert always has a next step. `make reference` copies the table into the manual.
+An alert always has a next step. One that changes production, such as a rollback, fits only if the place is
+certain. `make reference` copies the table into the manual.
 
 `advice_for` tests the `Findings` of a failure against each of the `STEPS`, and returns an `Advice`: a
 `Remedy` with names, such as `ROLL_BACK` with `b2`. These types are in `advice.py`.
@@ -11,14 +12,14 @@ An alert always has a next step. `make reference` copies the table into the manu
 from collections.abc import Callable
 from typing import NamedTuple
 
-from canary.events import ErrorClass, Kind, NodeRollout, Unobserved
+from canary.events import Doubt, ErrorClass, Kind, NodeRollout, Unobserved
 from canary.outputs.briefing import step_conditions as conditions
 from canary.outputs.briefing.advice import NEW_NODES, Advice, Findings, Remedy
 from canary.outputs.briefing.step_conditions import Names
 from canary.outputs.briefing.suspect_changes import Suspects
 from canary.outputs.briefing.wordings import ERRORS
 
-_AT_NODES = frozenset({Remedy.TAKE_OUT, Remedy.READ_LOGS, Remedy.CHECK_LOST_NODE})
+_AT_NODES = frozenset({Remedy.TAKE_OUT, Remedy.READ_LOGS, Remedy.CHECK_LOST_NODE, Remedy.TRY_OTHER_ACCOUNT})
 """The actions that apply to nodes, so that `Advice.names` has names of nodes."""
 
 
@@ -94,6 +95,11 @@ STEPS = (
         Remedy.AWAIT_TESTS,
         names=conditions.undone_rollout,
     ),
+    Step(
+        "newer nodes have begun to replace those of a suspect rollout",
+        Remedy.CHECK_ROLLOUT,
+        lambda findings: findings.suspects.may_be_undone,
+    ),
     Step("a suspect rollout has a new ReplicaSet", Remedy.UNDO_ROLLOUT, names=conditions.new_replica_set),
     # A suspect rollout without a new ReplicaSet. `advice_text` adds `advice_without_rollout` to its words.
     Step(
@@ -142,6 +148,12 @@ STEPS = (
         Remedy.TAKE_OUT,
         names=conditions.nodes_to_take_out,
     ),
+    Step(
+        "nodes are named, but one test account may explain that",
+        Remedy.TRY_OTHER_ACCOUNT,
+        lambda findings: findings.place.doubt is Doubt.ONE_ACCOUNT,
+        names=conditions.reached_nodes,
+    ),
     Step("messages fail only between nodes", Remedy.CHECK_NODE_LINKS, conditions.is_between_nodes),
     Step("only older connections fail", Remedy.RECONNECT_CLIENTS, conditions.only_old_connections_fail),
     Step(
@@ -169,6 +181,8 @@ STEPS = (
 def advice_for(findings: Findings) -> Advice | None:
     """Return the advice of the first step that fits, or None."""
     for step in STEPS:
+        if step.action.changes_production and not findings.place.is_certain:
+            continue
         names = step.names(findings) if step.applies(findings) else None
         if names is not None:
             to_build = findings.suspects.return_to if step.action is Remedy.ROLL_BACK else ""

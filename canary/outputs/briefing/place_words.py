@@ -3,10 +3,10 @@
 The line names what fails, then what works, and then what is known about the network. `[is|was]` has the
 present and the past tense. For example:
 
-    Where: messages sent through us-2 (build 1.4). All other paths work.
+    Where: messages sent through us-2 (build 1.4). The other tests work.
 """
 
-from canary.events import FailingUsers, Form, PathEvidence, PathFinding, Pattern
+from canary.events import Doubt, FailingUsers, Form, PathEvidence, PathFinding, Pattern
 from canary.judge.place.failing_paths import FailingPaths
 from canary.judge.place.place import Place
 from canary.lists import first_names_text, short_list_text
@@ -44,6 +44,12 @@ NETWORK = {
     PathFinding.UNKNOWN: "",
 }
 
+DOUBTS = {
+    Doubt.CHANCE: "With so few failures, that may be chance.",
+    Doubt.ONE_ACCOUNT: "Each failed test [uses|used] the same account, which may be the cause.",
+}
+"""These stand in place of the words for what works, until the place is certain."""
+
 _COUNTS = {2: "two", 3: "three", 4: "four"}
 
 
@@ -73,10 +79,9 @@ def place_text(place: Place, is_over: bool, with_builds: bool = True) -> str:
 def _working_text(place: Place, is_over: bool) -> str:
     if place.working:
         return f"{names_text(place.working)} {agreeing('works', 'work', place.working)}."
-    if not place.others_work:
-        return ""
-    others = "The other tests" if place.has_unnamed_end else "All other paths"
-    return in_tense(f"{others} [work|worked].", is_over)
+    if place.doubt and place.paths:
+        return in_tense(DOUBTS[place.doubt], is_over)
+    return in_tense("The other tests [work|worked].", is_over) if place.others_work else ""
 
 
 def paths_text(paths: FailingPaths, with_build: bool = True) -> str:

@@ -88,24 +88,31 @@ class Lookups(NamedTuple):
 
 def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
     """Return the rows of an incident. A ticket about nodes has none, because no test need have failed."""
-    rows = result_rows(incident)
+    rows, has_gaps = result_rows(incident), _has_untested_nodes(incident)
     match subject := incident.subject:
         case FailingDelivery():
             leading = leading_row(rows)
             reason = incident.reason
             if leading and leading.tests and leading.activity is not ACTIVITIES[incident.kind]:
                 reason = ""  # it is the error of another row
-            return briefing_rows(rows, Lookups.of(incident), reason, incident.path)
+            return briefing_rows(rows, Lookups.of(incident), reason, incident.path, has_gaps)
         case FailingFunction():
             function_rows = [_function_row(part, incident) for part in incident.by_function]
-            return (*briefing_rows(rows), *function_rows)
+            return (*briefing_rows(rows, has_gaps=has_gaps), *function_rows)
         case FailingUsers(names=names, total=total):
             text = _with_error(f"{len(names)} of {total} failed", None, incident.reason)
-            return (*briefing_rows(rows), BriefingRow("users", RowState.FAILING, text, total, len(names)))
+            users_row = BriefingRow("users", RowState.FAILING, text, total, len(names))
+            return (*briefing_rows(rows, has_gaps=has_gaps), users_row)
         case RestartingNodes() | NodeCoverage() | RoomPeople():
             return ()
         case _:
             assert_never(subject)
+
+
+def _has_untested_nodes(incident: Incident) -> bool:
+    """Return True if a known node has no test client, so that a row without failures shows nothing there."""
+    lost = (node for results in incident.measured for node in results.lost_nodes)
+    return bool(incident.vacant_nodes.missed or incident.down_nodes or incident.unreached_nodes or any(lost))
 
 
 def briefing_rows(
@@ -113,8 +120,12 @@ def briefing_rows(
     lookups: Lookups | None = None,
     reason: str = "",
     path: PathEvidence | None = None,
+    has_gaps: bool = False,
 ) -> tuple[BriefingRow, ...]:
-    """Word the rows. `reason` is the error text for the leading row, if that has none of its own."""
+    """Word the rows. `reason` is the error text for the leading row, if that has none of its own.
+
+    `has_gaps` is True if some nodes are not tested.
+    """
     leading = leading_row(rows)
     worded = []
     for row in rows:
@@ -124,7 +135,7 @@ def briefing_rows(
             quote = ""  # the class of error is enough
         else:
             quote = row.reason
-        text = joined("; ", _row_text(row, quote), _slow_part_text(row, path))
+        text = joined("; ", _row_text(row, quote, has_gaps), _slow_part_text(row, path))
         figures = row.tests, row.failed, row.slow, row.latency_s, row.usual_s, row.code
         worded.append(BriefingRow(row.activity.value, row.state, text, *figures))
     if lookups is None or not (lookups.rate.total or lookups.is_split):
@@ -194,7 +205,7 @@ def _slow_part_text(row: ResultRow, path: PathEvidence | None) -> str:
     return "in the send and after it"
 
 
-def _row_text(row: ResultRow, reason: str) -> str:
+def _row_text(row: ResultRow, reason: str, has_gaps: bool) -> str:
     if row.state is RowState.UNTESTED:
         return "not tested"
     failures = _failures_text(row)
@@ -203,10 +214,9 @@ def _row_text(row: ResultRow, reason: str) -> str:
     if row.state is RowState.SLOW:
         count = f"{row.slow} of {row.tests} slow" if row.tests else "slow"
         text = joined(": ", count, slow_text(row))
-    elif row.latency_s is None:
-        text = "ok"
     else:
-        text = f"ok, {latency_text(row.latency_s)}"
+        latency = "" if row.latency_s is None else latency_text(row.latency_s)
+        text = joined(", ", "ok where tested" if has_gaps else "ok", latency)
     return f"{text}; {failures}" if row.failed else text
 
 

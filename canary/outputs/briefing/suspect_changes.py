@@ -6,6 +6,7 @@ A new build on the failing nodes is suspect, unless one of these facts clears it
     the failure has outlasted the build                 `incident.cleared_builds`
     it has replaced the cause of an earlier incident    `_repairing`
     it works on other nodes                             `_working_elsewhere`
+    it has returned since the onset, by a rollback      `_restored`
     it had worked for minutes, and no node stands out   `_long_before`
 
 A suspect that no node runs any more is in `incident.withdrawn_builds` until tests show whether that helped.
@@ -21,7 +22,7 @@ from typing import NamedTuple
 from canary.events import ASPECTS, Aspect, Deploy, FailingDelivery, Incident, NodeRollout
 from canary.judge.place.place import Place
 from canary.judge.place.suspects import is_on_a_link
-from canary.judge.timeline.rollouts import SOON_S
+from canary.judge.timeline.rollouts import SOON_S, replica_set_of
 
 SELDOM_TESTED = (Aspect.CONNECT, Aspect.READ, Aspect.LOOK)
 """New connections, reads and lookups are tested far less often than deliveries."""
@@ -38,6 +39,8 @@ class Suspects(NamedTuple):
     """The suspect builds, if no node runs any of them any more."""
     rollout: NodeRollout | None = None
     """The suspect rollout, which has brought no new build."""
+    may_be_undone: bool = False
+    """True if newer nodes have begun to replace those of `rollout`."""
 
     @property
     def await_test(self) -> bool:
@@ -68,8 +71,23 @@ def suspects_of(incident: Incident, place: Place) -> Suspects:
     suspects = _suspect_builds(incident, place)
     last_failure_wall = incident.last_failure_wall or incident.onset_wall
     if incident.rollout and incident.rollout.may_cause(last_failure_wall):
-        return suspects._replace(rollout=incident.rollout)
+        return suspects._replace(
+            rollout=incident.rollout, may_be_undone=_is_replaced(incident.rollout, incident)
+        )
     return suspects
+
+
+def _is_replaced(rollout: NodeRollout, incident: Incident) -> bool:
+    """Return True if later nodes seem to be those of a rollback, and not further ones of this rollout.
+
+    The last of its own nodes may be stopping for a minute more, and `undone_wall` waits for that.
+    """
+    started = {start.node for start in rollout.starts}
+    later = set(rollout.new_nodes) - started
+    if rollout.replica_set:
+        return any(replica_set_of(node) not in ("", rollout.replica_set) for node in later)
+    connected = {node.name for results in incident.measured for node in results.connected_nodes}
+    return bool(later and connected) and not started <= connected
 
 
 def _suspect_builds(incident: Incident, place: Place) -> Suspects:
@@ -87,6 +105,7 @@ def _suspect_builds(incident: Incident, place: Place) -> Suspects:
 
 def _cleared_builds(incident: Incident, place: Place, deploys: Sequence[Deploy]) -> set[str]:
     cleared = {*incident.cleared_builds, *_repairing(incident), *_working_elsewhere(incident, place)}
+    cleared |= _restored(incident)
     if place.is_chat_down or not place.nodes:  # no node stands out
         cleared |= _long_before(incident, deploys)
     return cleared
@@ -100,9 +119,19 @@ def _build_to_return_to(running: Sequence[str], deploys: Sequence[Deploy]) -> st
     """
     replaced = {deploy.was for deploy in deploys if deploy.build in running}.difference(running)
     for deploy in deploys:
-        if deploy.build in replaced:
+        if deploy.build in replaced and deploy.was not in running:
             return deploy.was
     return ""
+
+
+def _restored(incident: Incident) -> set[str]:
+    """Return the builds that a deploy before the failure has replaced, and a later one has brought back.
+
+    That was the rollback. To roll it back would restore the suspect.
+    """
+    before = [deploy for deploy in incident.deploys if deploy.wall <= incident.opened_wall]
+    later = {deploy.build for deploy in incident.deploys if deploy.wall > incident.opened_wall}
+    return later.intersection(deploy.was for deploy in before).difference(deploy.build for deploy in before)
 
 
 def _repairing(incident: Incident) -> set[str]:

@@ -9,10 +9,12 @@ from msgspec import Struct
 
 from canary.events import Activity, Form, Incident, Kind, Pattern, Phase, ResultRow, RowState
 from canary.judge.incident.ending.phases import phase_of
+from canary.judge.place.place import Place
 from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import is_down
 from canary.judge.share.rows import ACTIVITIES
-from canary.outputs.briefing.briefing import findings_of
+from canary.outputs.briefing.advice import Advice
+from canary.outputs.briefing.briefing import findings_of, incident_advice
 from canary.outputs.briefing.figures import result_rows
 from canary.outputs.briefing.suspect_changes import Suspects
 
@@ -27,9 +29,9 @@ class Claim(Struct, frozen=True, kw_only=True):
     counted: ResultRow
     """The tests from which the share in the headline is computed."""
     rows: tuple[ResultRow, ...]
-    nodes: frozenset[str]
-    """The nodes to which the failure is limited."""
+    place: Place
     suspects: Suspects
+    advice: Advice | None
     is_down: bool
     """True if the headline states that the chat is down."""
     has_no_session: bool
@@ -48,8 +50,8 @@ class Claim(Struct, frozen=True, kw_only=True):
 
     @property
     def shown_kinds(self) -> set[Kind]:
-        """`alarmed_kinds`, and the kinds that its failing rows show without an alarm."""
-        kinds = self.alarmed_kinds
+        """`alarmed_kinds`, those of its earlier times, and those that its failing rows show without alarm."""
+        kinds = self.alarmed_kinds | self.incident.kinds
         for row in self.rows:
             if row.kind and row.state is RowState.FAILING:
                 kinds.add(row.kind)
@@ -65,6 +67,11 @@ class Claim(Struct, frozen=True, kw_only=True):
     @property
     def shown_activities(self) -> set[Activity]:
         return self.alarmed_activities | {ACTIVITIES[kind] for kind in self.shown_kinds}
+
+    @property
+    def nodes(self) -> frozenset[str]:
+        """The nodes to which the failure is limited."""
+        return frozenset(self.place.nodes)
 
     @property
     def accounts(self) -> set[str]:
@@ -98,8 +105,9 @@ def claim_of(incident: Incident) -> Claim:
         leading=row.activity if row else None,
         counted=_counted(incident, row),
         rows=result_rows(incident) if row else (),
-        nodes=frozenset(findings.place.nodes),
+        place=findings.place,
         suspects=findings.suspects,
+        advice=incident_advice(incident, findings),
         is_down=is_down(incident),
         has_no_session=findings.has_no_session or is_down(incident),
         parts=tuple(claim_of(incident.only(part)) for part in incident.parts),

@@ -4,16 +4,20 @@ A *claim* is what a message states about an incident (`claim.py`). Each row of `
 which two claims can differ, with the `News` that this is. `due.py` decides when each kind of news is sent.
 
 The claim is not compared with the state just before. So a slow growth is reported too, and a change that is
-reverted before a message is due is never sent. A failure is news if it is worse or elsewhere. Other words,
-another leading row, a smaller share and another next step are not.
+reverted before a message is due is never sent. Each difference shows in the message: another kind, place or
+advice, or a larger share. Other words, a smaller share and another thing to look at are no news.
 """
 
 from collections.abc import Callable, Set
 from enum import Enum
+from math import hypot
 from typing import NamedTuple
 
-from canary.events import Activity, Episode, Form, Outage, Pattern, Phase, ResultRow
+from canary.events import Activity, Episode, Form, Phase, ResultRow
 from canary.judge.share.leading import GROWN_FACTOR, TESTS_MIN
+from canary.judge.share.sums import summed
+from canary.outputs.briefing.advice import Remedy
+from canary.outputs.briefing.place_words import place_text
 from canary.outputs.news.claim import Claim
 
 GROWN_SHARE = 0.1
@@ -30,13 +34,13 @@ class News(Enum):
     URGENT = "urgent"
     """It goes before the messages that wait for an address."""
     GRAVE = "grave"
-    """It is sent immediately."""
-    WIDER = "wider"
-    """It is sent after a few seconds, in which further shards may join."""
+    """It is sent within seconds."""
     WORSE = "worse"
-    """It is sent after the pause between messages. It ends an acknowledgement, and is logged."""
+    """It is sent if it lasts. It ends an acknowledgement, and is logged."""
+    ELSEWHERE = "elsewhere"
+    """It is sent if it lasts, because the last message has the wrong place or lacks a kind of failure."""
     CHANGED = "changed"
-    """It is sent only if it lasts, because a repair causes such differences too."""
+    """It is sent if it lasts, but not after a relapse."""
     OTHER_FAILURE = "another failure"
     """It ends an acknowledgement."""
 
@@ -75,7 +79,7 @@ DIFFERENCES = (
     ),
     Difference(
         "a further shard fails",
-        {News.WIDER, News.WORSE},
+        {News.GRAVE, News.WORSE},
         lambda sent, claim: not set(claim.incident.shards) <= set(sent.incident.shards),
     ),
     Difference(
@@ -86,9 +90,7 @@ DIFFERENCES = (
     Difference(
         "more nodes are down",
         {News.WORSE},
-        lambda sent, claim: (
-            Outage.extent_of(claim.incident.outages) > Outage.extent_of(sent.incident.outages)
-        ),
+        lambda sent, claim: len(claim.place.down) > len(sent.place.down) and not sent.has_no_session,
     ),
     Difference(
         f"the share has grown {GROWN_FACTOR} times, by {100 * GROWN_SHARE:.0f} points, and beyond chance",
@@ -97,21 +99,35 @@ DIFFERENCES = (
         {Phase.FAILING},
     ),
     Difference(
-        "tests fail, and the last message was sent during a pause",
-        {News.CHANGED},
-        lambda sent, claim: sent.phase is Phase.PAUSED,
-        {Phase.FAILING},
-    ),
-    Difference(
         "a further activity fails: connect, send, receive or history",
-        {News.CHANGED},
+        {News.CHANGED, News.ELSEWHERE},
         lambda sent, claim: not claim.alarmed_activities <= sent.shown_activities,
         {Phase.FAILING},
     ),
     Difference(
-        "the place or the suspect build differs, and no rollback waits for its test",
+        "the place differs, and no rollback waits for its test",
         {News.CHANGED},
         lambda sent, claim: _has_moved(sent, claim),
+        {Phase.FAILING},
+    ),
+    Difference(
+        "it is certain to be at a place that the last message has not named",
+        {News.ELSEWHERE},
+        lambda sent, claim: (
+            claim.place.is_certain and not claim.places <= sent.places and _has_moved(sent, claim)
+        ),
+        {Phase.FAILING},
+    ),
+    Difference(
+        "there is other advice to change production, or the advised rollback no longer has a suspect",
+        {News.CHANGED},
+        lambda sent, claim: _has_other_advice(sent, claim),
+        {Phase.FAILING},
+    ),
+    Difference(
+        "the last message was sent during a pause, and so had no next step",
+        {News.CHANGED},
+        lambda sent, claim: sent.phase is Phase.PAUSED and sent.advice is None,
         {Phase.FAILING},
     ),
     Difference(
@@ -139,48 +155,63 @@ def news_between(sent: Claim, claim: Claim) -> dict[News, str]:
 
 
 def _has_grown(sent: Claim, claim: Claim) -> bool:
-    """Compare the share in the headline with what the same row had. Another row may have led then.
+    """Compare the share in the headline with the highest that the same row had up to the last message.
 
     The share must pass three limits. If 20 % was sent, `GROWN_FACTOR` demands 24 %, and `GROWN_SHARE` 30 %.
-    Chance demands two standard errors more than 20 %. With 40 % of 10 tests, these are 31 points, so that is
-    no news. With 40 % of 100 tests, they are 10 points, and it is.
+    Chance demands two standard errors of both samples. For 40 %, these are 44 points with 10 tests each, so
+    that is no news. With 100 tests each, they are 14 points, and it is.
     """
     if claim.suspects.await_test:  # the suspect was just rolled back, and tests have yet to show the effect
         return False
     present = claim.counted
-    before = _hurting_row(sent, present.activity)
-    if before is None or not before.tests or present.tests < TESTS_MIN:
+    before = _worst_row(sent, present.activity)
+    if before is None or present.tests < TESTS_MIN:
         return False
-    by_chance = 2 * present.standard_error(present.share)
+    by_chance = 2 * hypot(present.standard_error(present.share), before.standard_error(present.share))
     return present.share >= max(GROWN_FACTOR * before.share, before.share + max(GROWN_SHARE, by_chance))
 
 
-def _hurting_row(claim: Claim, activity: Activity) -> ResultRow | None:
-    """Return the row of this activity, if it is failing or slow."""
-    for row in (claim.counted, *claim.rows):
-        if row.activity is activity and row.hurts:
-            return row
-    return None
+def _worst_row(claim: Claim, activity: Activity) -> ResultRow | None:
+    """Return the row of this activity that has had the highest share. None if none has hurt.
+
+    A failure that comes and goes has not grown when it returns to a share that it has had before.
+    """
+    earlier = summed(results.worst for results in claim.incident.measured) if claim.leading else ()
+    rows = (row for row in (claim.counted, *claim.rows, *earlier) if row.activity is activity)
+    return max((row for row in rows if row.hurts and row.tests), key=lambda row: row.share, default=None)
 
 
 def _has_moved(sent: Claim, claim: Claim) -> bool:
-    """Return True if the claims name different places or suspects."""
-    # While a rollback waits for its test, place and suspects change because of the repair.
+    """Return True if the claims name different places."""
+    # While a rollback waits for its test, the place changes because of the repair.
     if sent.phase not in UNRECOVERED or claim.suspects.await_test:
+        return False
+    if place_text(sent.place, is_over=False) == place_text(claim.place, is_over=False):
         return False
     if sent.suspects.rollout and claim.suspects.rollout:
         # The place of a rollout changes with each node. Only a spread to further nodes is news.
         return bool(sent.places) and sent.places < claim.places
-    return _place_and_suspects(claim) != _place_and_suspects(sent)
+    return _place_key(claim) != _place_key(sent)
 
 
-def _place_and_suspects(claim: Claim) -> tuple[object, ...]:
-    """Return a value that is equal for two claims which name the same place and suspects."""
-    pattern = claim.incident.pattern
-    if pattern == Pattern(Form.NEW_REFUSED):  # no message names this pattern as a place
-        pattern = None
-    suspects = claim.suspects.running, bool(claim.suspects.rollout)
-    return pattern or claim.places, claim.is_down, bool(claim.incident.network_cause), suspects
+def _place_key(claim: Claim) -> object:
+    """Return a value that is equal for two claims which name the same place, in whichever words."""
+    if claim.is_down or claim.incident.network_cause:  # the nodes then make no difference
+        return claim.is_down, bool(claim.incident.network_cause)
+    pattern = claim.place.pattern
+    if pattern is None or pattern.form is Form.NEW_REFUSED:  # no message names that one as a place
+        return claim.places
+    return pattern.form, pattern.groups, pattern.confining_nodes
+
+
+def _has_other_advice(sent: Claim, claim: Claim) -> bool:
+    suspects = claim.suspects
+    if sent.advice is None or suspects.await_test:
+        return False
+    if claim.advice and claim.advice.action.changes_production:
+        return claim.advice != sent.advice
+    has_advised_rollback = sent.advice.action in (Remedy.ROLL_BACK, Remedy.UNDO_ROLLOUT)
+    return has_advised_rollback and not (suspects.running or suspects.rollout)
 
 
 def _has_partly_recovered(sent: Claim, claim: Claim) -> bool:

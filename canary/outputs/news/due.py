@@ -12,6 +12,9 @@ and the one that was sent. The sets of phases overlap:
     UNRECOVERED      x        x
     STOPPED                   x          x           x
 
+The table bounds the messages. RECOVERING is sent once, and so there is one UPDATE for a relapse. Any other
+UPDATE needs news, which is measured against the last message, and which each message therefore uses up.
+
 In the texts, *the service* is the one behind the address, such as PagerDuty. A *silent agent* is a peer that
 no longer answers, which is reported like an incident. A *scheduled run* is a short run of the agent, as from
 cron, which continues the incidents of the run before.
@@ -23,13 +26,7 @@ from typing import NamedTuple
 
 from canary.events import Phase
 from canary.outputs.news.differences import UNRECOVERED, News
-from canary.outputs.news.situation import BURST, Situation, Topic
-
-STEADY_S = 15.0
-"""How long a change must last before it is sent. During a rollback, the claim changes with each node."""
-
-GATHER_S = 10.0
-"""Shards that begin to fail within this time after a message share one update."""
+from canary.outputs.news.situation import SETTLE_S, STEADY_S, Situation, Topic
 
 FRESH_S = 30.0
 """A page that was delayed for longer is not sent while the failure has stopped. A relapse pages."""
@@ -78,6 +75,9 @@ ALERTED = frozenset({Topic.FAILURE, Topic.RECOVERY})
 UNALERTED = ANYTHING - ALERTED
 OPEN = frozenset(Phase) - {Phase.RESOLVED}
 STOPPED = frozenset(Phase) - {Phase.FAILING}
+
+_SETTLED = f"it has not got worse for {SETTLE_S:.0f} s"
+_STILL_FAILS = f"a test fails after the pause, and {STEADY_S:.0f} s after the change"
 
 RULES = (
     # Maintenance
@@ -208,22 +208,20 @@ RULES = (
         lambda situation: situation.subject.seen_wall < situation.subject.run_wall,
     ),
     MessageRule(
-        Message.NOTHING,
+        Message.RECOVERING,
         {Topic.FAILURE},
         {Phase.RECOVERING},
-        f"more than {BURST} messages came in a row, and the pause is not over",
-        lambda situation: situation.last.in_a_row > BURST and not situation.is_pause_over,
+        "it has stopped for all agents, for the first time",
+        lambda situation: not situation.last.has_relapsed,
     ),
-    MessageRule(Message.RECOVERING, {Topic.FAILURE}, {Phase.RECOVERING}, "it has stopped for all agents"),
-    # The update for a relapse waits a few seconds if its place or its share is not measured yet.
+    # The update for a relapse waits longer if its place or its share is not measured yet.
     MessageRule(
         Message.UPDATE,
         {Topic.RECOVERY},
         UNRECOVERED,
         "it has failed again",
-        lambda situation: situation.has_relapsed and not situation.awaits_tests,
+        lambda situation: situation.fails_again and situation.has_settled and not situation.awaits_tests,
     ),
-    MessageRule(Message.UPDATE, {Topic.FAILURE}, UNRECOVERED, "", news=News.GRAVE),
     MessageRule(
         Message.UPDATE,
         {Topic.FAILURE},
@@ -234,25 +232,33 @@ RULES = (
     MessageRule(
         Message.UPDATE,
         {Topic.FAILURE},
-        {Phase.FAILING},
-        f"the last message is {GATHER_S:.0f} s old, and at most {BURST} came in a row",
-        lambda situation: situation.quiet_s >= GATHER_S and situation.last.in_a_row <= BURST,
-        News.WIDER,
+        UNRECOVERED,
+        _SETTLED,
+        lambda situation: situation.has_settled,
+        News.GRAVE,
     ),
     MessageRule(
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
-        "the pause is over",
-        lambda situation: situation.is_pause_over,
+        _STILL_FAILS,
+        lambda situation: situation.still_fails,
         News.WORSE,
     ),
     MessageRule(
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
-        f"tests have shown that for {STEADY_S:.0f} s, and the pause is over",
-        lambda situation: situation.is_pause_over and situation.changed_for_s >= STEADY_S,
+        _STILL_FAILS,
+        lambda situation: situation.still_fails,
+        News.ELSEWHERE,
+    ),
+    MessageRule(
+        Message.UPDATE,
+        {Topic.FAILURE},
+        {Phase.FAILING},
+        f"{_STILL_FAILS}; it has had no relapse",
+        lambda situation: situation.still_fails and not situation.last.has_relapsed,
         News.CHANGED,
     ),
     # A scheduled run may start from an old copy of the journal, in which the alert is open although a later
@@ -268,8 +274,8 @@ RULES = (
         Message.REMINDER,
         {Topic.FAILURE},
         UNRECOVERED,
-        "the last message is as old as `repeat`",
-        lambda situation: situation.quiet_s >= situation.address.repeat_s,
+        "the last message is as old as `repeat`, and no update is about to be sent",
+        lambda situation: situation.quiet_s >= situation.address.repeat_s and not situation.awaits_update,
     ),
 )
 

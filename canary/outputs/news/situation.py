@@ -27,11 +27,18 @@ from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.news.claim import Claim
 from canary.outputs.news.differences import News, news_between
 
-WORSE_S, PAUSE_MAX_S = 45.0, 300.0
+PAUSE_S, PAUSE_MAX_S = 45.0, 300.0
 """Usual and longest pause between a message and an update."""
 
-BURST = 6
+BURST = 4
 """After so many messages in a row the pause doubles with each, so that no failure fills a channel."""
+
+SETTLE_S = 5.0
+"""Even a grave change waits so long. The judge may find a moment later that it is worth a page."""
+
+STEADY_S = 20.0
+"""How long tests must go on failing after any other change. During a repair, the claim changes with each
+node. And the judge pages for a far larger share only after that has lasted so long."""
 
 LOCATING_S = 10.0
 """One failed test shows a relapse, but its place and share need more. Its message waits so long for them."""
@@ -62,9 +69,17 @@ class PreviousMessage(Struct, frozen=True, kw_only=True):
     """How many messages have followed each other within twice `PAUSE_MAX_S`. A reminder lowers the count."""
     is_acknowledged: bool = False
     """True if the service has got an acknowledgement of the alert."""
-    changed_wall: float = inf
-    """Since when the claim has differed from this message by `News.CHANGED`. It is reset to inf when that
-    difference disappears, unless the failure is only paused."""
+    has_relapsed: bool = False
+    """True if an earlier message has reported a recovery."""
+
+
+class UnsentChange(Struct, frozen=True):
+    """That the last message is outdated. See `Situation.change`."""
+
+    wall: float
+    """When that began, or when the failure last got worse."""
+    claim: Claim
+    """The claim at that time."""
 
 
 class Subject(Struct, frozen=True, kw_only=True):
@@ -107,8 +122,8 @@ class OperatorSilences(Struct, frozen=True, kw_only=True):
 class Address(Struct, frozen=True, kw_only=True):
     """The settings and needs of the address."""
 
-    pause_s: float = WORSE_S
-    """The usual pause between a message and an update."""
+    pause_s: float = PAUSE_S
+    """The usual pause between a message and an update. No other wait of an update is longer."""
     repeat_s: float = inf
     """The time without a message after which a reminder is due."""
     takes_acknowledgements: bool = False
@@ -168,6 +183,8 @@ class Situation:
     address: Address
     wall: float
     routing: Routing = field(default_factory=Routing)
+    earlier_change: UnsentChange | None = None
+    """The `change` of the previous decision, unless a message was sent since."""
 
     @cached_property
     def news(self) -> dict[News, str]:
@@ -176,47 +193,68 @@ class Situation:
             return {}
         return news_between(self.last.claim, self.subject.claim)
 
+    @cached_property
+    def change(self) -> UnsentChange | None:
+        """Since when an update has been waiting. None if there is nothing to send.
+
+        The wait begins again whenever the failure gets worse. So a change that shows step by step makes one
+        message, which is a page if the judge decides so.
+        """
+        claim, earlier = self.subject.claim, self.earlier_change
+        if claim is None:
+            return None
+        never_sent = {News.OTHER_FAILURE, News.CHANGED} if self.last.has_relapsed else {News.OTHER_FAILURE}
+        if self.news.keys() <= never_sent and not self.fails_again:
+            return earlier if claim.phase is Phase.PAUSED else None  # a rare failure pauses all the time
+        if earlier is None or news_between(earlier.claim, claim).keys() & {News.GRAVE, News.WORSE}:
+            return UnsentChange(self.wall, claim)
+        return earlier
+
     @property
     def quiet_s(self) -> float:
         """The time since the last message."""
         return self.wall - self.last.wall
 
     @property
-    def is_pause_over(self) -> bool:
-        """With the defaults, the pause is 45 s up to the sixth message in a row, then 90, 180 and 300 s."""
-        doublings = min(max(self.last.in_a_row - BURST, 0), 10)  # the limit only prevents an overflow
-        return self.quiet_s >= min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
+    def has_settled(self) -> bool:
+        """True if the change is `SETTLE_S` old."""
+        return self._has_waited(SETTLE_S)
 
     @property
-    def changed_for_s(self) -> float:
-        """How long the claim has differed from the last message.
+    def awaits_update(self) -> bool:
+        """True for one pause after a change. A reminder would show the change, and the update repeat it."""
+        return self.change is not None and not self._has_waited(PAUSE_S)
 
-        If the claim has a leading row or names accounts, the time counts only up to the last failed test.
-        After a repair, share and place keep changing until the recovery is certain, and that must not cause
-        an update.
+    def _has_waited(self, wait_s: float) -> bool:
+        return self.change is not None and self.wall >= self.change.wall + min(wait_s, self.address.pause_s)
+
+    @property
+    def still_fails(self) -> bool:
+        """True if a test has failed that was made after the pause, and `STEADY_S` after the change.
+
+        The clock alone never makes such an update due, because the chat may have been repaired meanwhile.
+        With the defaults, the pause is 45 s up to the fourth message in a row, then 90, 180 and 300 s.
         """
-        claim = self.subject.claim
-        if claim and (claim.leading or claim.accounts):
-            return claim.last_failure_wall - self.last.changed_wall
-        return self.wall - self.last.changed_wall
+        if self.change is None or self.subject.claim is None:
+            return False
+        doublings = min(max(self.last.in_a_row - BURST, 0), 10)  # the limit only prevents an overflow
+        pause_s = min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
+        due_wall = max(self.last.wall + pause_s, self.change.wall + min(STEADY_S, pause_s))
+        return min(self.subject.claim.last_failure_wall, self.wall) >= due_wall
 
     @property
-    def has_relapsed(self) -> bool:
+    def fails_again(self) -> bool:
         """True if a test has failed after the recovery that the last message has reported."""
         claim = self.subject.claim
         return claim is not None and claim.last_failure_wall > self.last.stopped_wall + LATER_S
 
     @property
     def awaits_tests(self) -> bool:
-        """True while a relapse lacks the place or the share that the last message had.
-
-        That lasts for at most `LOCATING_S` from the begin of the relapse, which is `since_wall`.
-        """
+        """True while a relapse lacks the place or the share of the last message, for up to `LOCATING_S`."""
         sent, claim = self.last.claim, self.subject.claim
         if sent is None or claim is None:
             return False
         lacks_place = sent.has_place and not claim.has_place
         is_same_row = claim.leading is not None and claim.leading == sent.leading
         lacks_share = is_same_row and claim.counted.tests < TESTS_MIN <= sent.counted.tests
-        has_just_begun = 0 <= self.wall - claim.incident.since_wall < LOCATING_S
-        return has_just_begun and (lacks_place or lacks_share)
+        return (lacks_place or lacks_share) and not self._has_waited(LOCATING_S)

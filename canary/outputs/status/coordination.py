@@ -81,6 +81,8 @@ class LastMessage(Struct, frozen=True):
     """When it last paged without an acknowledgement in effect. Earlier ones no longer count."""
     reason: str = ""
     """Why it was due."""
+    has_relapsed: bool = False
+    """True if an earlier message of the thread has reported a recovery."""
 
     @property
     def has_paged(self) -> bool:

@@ -18,7 +18,7 @@ THERE = NotificationOrigin("demo", "eu-west", "http://other.example.com/{trace_i
 TRACE = f"http://jaeger.example.com/trace/{trace_id(heartbeat().id)}"
 TRACES = TRACE, f"http://jaeger.example.com/trace/{trace_id(heartbeat(2).id)}"
 AT = WALL_OFFSET_S + 104.0
-QUICK = AlertTimes(poll_s=0.02, retry_first_s=0.02, worse_s=0.0)
+QUICK = AlertTimes(poll_s=0.02, retry_first_s=0.02, pause_s=0.0)
 
 
 def told(

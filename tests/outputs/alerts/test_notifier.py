@@ -329,10 +329,8 @@ async def test_an_incident_that_outlasts_maintenance_alerts_every_destination_at
 
 @pytest.mark.parametrize("during_maintenance", [[], [silent(WIDENED)]], ids=["restart", "maintenance"])
 async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an_update(
-    path, monkeypatch, during_maintenance
+    path, during_maintenance
 ):
-    monkeypatch.setattr("canary.outputs.news.due.STEADY_S", 0.05)
-    monkeypatch.setattr("canary.outputs.alerts.fleet.messages.REVIEW_S", 0.05)
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
             journal.append([OPENED])
@@ -340,7 +338,7 @@ async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an
             journal.append(during_maintenance)
             await until_read(journal, "alerts.hook", 1 + len(during_maintenance))
         async with telling(path, webhook(receiver)):
-            journal.append([WIDENED])
+            journal.append([replace(WIDENED, incident=replace(WIDENED.incident, shards=("eu", "us-east")))])
             await until(receiver, 2)
         assert types(receiver) == ["incident.opened", "incident.updated"]
 

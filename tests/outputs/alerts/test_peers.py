@@ -159,9 +159,10 @@ async def test_an_acknowledgement_covers_only_what_was_seen(autojump_clock, late
                 Acknowledgement("x", ("i-a",), seen, agent.wall(), agent.wall() + for_s),
             )
         await trio.sleep(10)
-        for agent in agents:
-            agent.sees(**later)
-        await trio.sleep(40)
+        for _ in range(4):
+            for agent in agents:
+                agent.sees(**later)
+            await trio.sleep(12)
     assert (world.words(), world.changes()) == (in_chat, on_pager)
 
 

@@ -6,9 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    Basis,
+    Deploy,
+    Doubt,
     Form,
     Incident,
     Kind,
+    Method,
     Outage,
     Pattern,
     Rate,
@@ -35,28 +39,33 @@ from canary.outputs.news.situation import (
     Situation,
     Subject,
     Topic,
+    UnsentChange,
 )
 from tests.outputs.records import incident
 from tools import message_tables
 
 
-def on_node(node: str) -> Scope:
-    return Scope((Rule(((("sender.node", node),),), Rate(9, 9)),), Rate(0, 20))
+def on_node(node: str, doubt: Doubt | None = None) -> Scope:
+    basis = Basis(Method.RATES, Rate(9, 9), Rate(0, 20), 1e6, doubt)
+    return Scope((Rule(((("sender.node", node),),), Rate(9, 9), basis=basis),), Rate(0, 20))
 
 
-FAILING = replace(incident(), scope=on_node("n1"), current=Rate(5, 10), worst=Rate(5, 10))
+FAILING = replace(incident(), scope=on_node("n1"), current=Rate(20, 40), worst=Rate(20, 40), deploys=())
 PAUSED = replace(FAILING, has_paused=True)
 RECOVERING = replace(FAILING, recovering=Recovering(0.0, 60.0))
 RESOLVED = replace(FAILING, resolved_wall=60.0)
 MOVED = replace(FAILING, scope=on_node("n2"))
-GROWN = replace(FAILING, current=Rate(28, 40), worst=Rate(28, 40))
+GROWN = replace(FAILING, current=Rate(32, 40), worst=Rate(32, 40))
 WIDER = replace(FAILING, shards=("us-east", "eu"))
 UNREACHED = replace(PAUSED, unreached_nodes=("n1",))
 ESCALATED = replace(FAILING, escalations=1)
+DOWN = replace(FAILING, outages=(Outage("us-east", (), 0, True),))
+UNCERTAIN = replace(FAILING, scope=on_node("n1", Doubt.CHANCE))
+DEPLOYED = replace(FAILING, deploys=(Deploy("us-east", "n1", "b2", "b1", FAILING.onset_wall - 1),))
 
 PAGED = PreviousMessage(topic=Topic.FAILURE, wall=0.0, claim=claim_of(FAILING), in_a_row=1)
-OUTDATED = replace(PAGED, changed_wall=40.0)
 RECOVERED = replace(PAGED, topic=Topic.RECOVERY, stopped_wall=0.0)
+RELAPSED = replace(PAGED, has_relapsed=True)
 CLOSED = PreviousMessage(topic=Topic.END, wall=0.0)
 TICKETED = replace(PAGED, claim=claim_of(replace(FAILING, is_ticket=True)))
 SILENCED = replace(PAGED, is_acknowledged=True)
@@ -73,6 +82,16 @@ def at(
         Address(repeat_s=3600.0, takes_acknowledgements=True),
         wall,
     )
+
+
+def after(changed_wall: float, wall: float, last: PreviousMessage, record: Incident, ago_s=0.0) -> Situation:
+    """Return the situation of a record that has been so since `changed_wall`, and last failed `ago_s` ago."""
+    record = replace(record, last_failure_wall=wall - ago_s)
+    return changed(at(wall, last, record), earlier_change=UnsentChange(changed_wall, claim_of(record)))
+
+
+def having_sent(record: Incident, last: PreviousMessage = PAGED) -> PreviousMessage:
+    return replace(last, claim=claim_of(record))
 
 
 def routed(record: Incident, last: PreviousMessage | None = None, **facts) -> Situation:
@@ -95,10 +114,11 @@ EXAMPLES = {
         (at(1, SILENCED, FAILING, OperatorSilences(was_acknowledged=True)), "cannot take it back"),
     ],
     Message.UPDATE: [
-        (at(3, RECOVERED, replace(FAILING, last_failure_wall=3.0)), "failed again"),
-        (at(1, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
-        (at(1, PAGED, replace(FAILING, outages=(Outage("us-east", (), 0, True),))), "now down"),
-        (at(55, OUTDATED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "further activity"),
+        (after(3, 8, RECOVERED, FAILING), "failed again"),
+        (after(1, 6, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
+        (after(1, 6, PAGED, DOWN), "now down"),
+        (after(1, 6, RELAPSED, DOWN), "now down"),
+        (after(1, 45, PAGED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "further activity"),
         (
             changed(
                 at(1, PreviousMessage(topic=Topic.FAILURE, wall=0.0), FAILING),
@@ -106,22 +126,28 @@ EXAMPLES = {
             ),
             "the chat may be down",
         ),
-        (at(45, PAGED, GROWN), "has grown"),
+        (after(25, 45, PAGED, GROWN), "has grown"),
+        (after(25, 45, RELAPSED, GROWN), "has grown"),
         (
             changed(at(909, PAGED, FAILING, seen_wall=905.0, run_wall=900.0), address=Address(reopens=True)),
             "further scheduled run",
         ),
-        (at(10, PAGED, WIDER), "further shard"),
-        (at(45, PAGED, replace(FAILING, function="edit")), "further function"),
-        (at(45, PAGED, replace(FAILING, outages=(Outage("us-east", ("n1",), 3, False),))), "more nodes"),
-        (at(55, OUTDATED, replace(FAILING, also=(Kind.REJECTED,))), "further activity"),
-        (at(55, OUTDATED, MOVED), "the place"),
-        (at(55, replace(OUTDATED, claim=claim_of(PAUSED)), FAILING), "during a pause"),
+        (after(1, 6, PAGED, WIDER), "further shard"),
+        (after(1, 45, PAGED, replace(FAILING, function="edit")), "further function"),
+        (
+            after(1, 45, PAGED, replace(FAILING, outages=(Outage("us-east", ("n1",), 3, False),))),
+            "more nodes",
+        ),
+        (after(1, 45, PAGED, replace(FAILING, also=(Kind.REJECTED,))), "further activity"),
+        (after(1, 45, RELAPSED, replace(FAILING, also=(Kind.REJECTED,))), "further activity"),
+        (after(40, 60, PAGED, MOVED), "has not named"),
+        (after(40, 60, RELAPSED, MOVED), "has not named"),
+        (after(40, 60, having_sent(MOVED), UNCERTAIN), "the place differs"),
+        (after(1, 45, having_sent(UNCERTAIN), FAILING), "other advice"),
+        (after(1, 45, having_sent(DEPLOYED), replace(DEPLOYED, cleared_builds=("b2",))), "other advice"),
+        (after(1, 45, having_sent(PAUSED), FAILING), "during a pause"),
     ],
-    Message.RECOVERING: [
-        (at(1, PAGED, RECOVERING), "has stopped"),
-        (at(90, replace(PAGED, in_a_row=7), RECOVERING), "has stopped"),
-    ],
+    Message.RECOVERING: [(at(1, PAGED, RECOVERING), "has stopped")],
     Message.REMINDER: [(at(3600, PAGED, FAILING), "`repeat`")],
     Message.ACKNOWLEDGEMENT: [
         (at(1, PAGED, FAILING, OperatorSilences(is_acknowledged=True)), "acknowledged")
@@ -144,17 +170,23 @@ EXAMPLES = {
         (at(31, PreviousMessage(), PAUSED), "has waited"),
         (at(60, PAGED, RESOLVED, is_open_elsewhere=True), "still be needed"),
         (at(1, SILENCED, RECOVERING, OperatorSilences(is_acknowledged=True)), "acknowledged"),
-        (at(89, replace(PAGED, in_a_row=7), RECOVERING), "in a row"),
-        (at(9, PAGED, WIDER), "no news"),
-        (at(89, replace(PAGED, in_a_row=7), WIDER), "no news"),
-        (at(999, OUTDATED, UNREACHED, seen_wall=30.0), "no news"),
-        (at(55, OUTDATED, replace(FAILING, current=Rate(1, 10))), "no news"),
-        (at(55, OUTDATED, replace(FAILING, also=(Kind.LATE,))), "no news"),
-        (at(55, OUTDATED, replace(FAILING, kind=Kind.CORRUPTED)), "no news"),
-        (at(45, PAGED, replace(FAILING, current=Rate(7, 10))), "no news"),
-        (at(44, PAGED, GROWN), "no news"),
-        (at(54, OUTDATED, MOVED), "no news"),
-        (at(55, OUTDATED, PAUSED), "no news"),
+        (at(1, RELAPSED, RECOVERING), "no news"),
+        (after(3, 7, RECOVERED, FAILING), "no news"),
+        (after(1, 5, PAGED, WIDER), "no news"),
+        (after(1, 89, replace(PAGED, in_a_row=5), GROWN), "no news"),
+        (after(1, 999, PAGED, UNREACHED), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, current=Rate(4, 40))), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, also=(Kind.LATE,))), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED)), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, current=Rate(27, 40))), "no news"),
+        (after(1, 55, PAGED, UNCERTAIN), "no news"),
+        (after(1, 44, PAGED, GROWN), "no news"),
+        (after(1, 55, PAGED, GROWN, ago_s=15), "no news"),
+        (after(40, 59, PAGED, MOVED), "no news"),
+        (after(40, 99, PAGED, MOVED, ago_s=40), "no news"),
+        (after(1, 55, PAGED, PAUSED), "no news"),
+        (after(1, 99, having_sent(UNCERTAIN, RELAPSED), FAILING), "no news"),
+        (after(1, 99, having_sent(MOVED, RELAPSED), UNCERTAIN), "no news"),
         (at(3600, RECOVERED, replace(FAILING, last_failure_wall=2.0)), "no news"),
         (at(1, CLOSED, FAILING), "no news"),
         (at(60, CLOSED, RESOLVED), "no news"),
@@ -184,33 +216,50 @@ def disconnected(clients: int, **fields) -> Incident:
     return with_row(Kind.DETACHED, clients, 3, **fields)
 
 
-@pytest.mark.parametrize(("failed_wall", "message"), [(40.0, Message.NOTHING), (55.0, Message.UPDATE)])
-def test_an_alarm_that_comes_after_the_repair_is_not_sent(failed_wall, message):
-    refusing = with_row(Kind.UNCONNECTABLE, 7, 21, last_failure_wall=failed_wall)
-    assert message_due(at(60, OUTDATED, refusing)).message is message
+@pytest.mark.parametrize(("ago_s", "message"), [(5.0, Message.NOTHING), (0.0, Message.UPDATE)])
+def test_an_alarm_that_comes_after_the_repair_is_not_sent(ago_s, message):
+    refusing = with_row(Kind.UNCONNECTABLE, 7, 21)
+    assert message_due(after(40, 60, PAGED, refusing, ago_s)).message is message
 
 
 @pytest.mark.parametrize(
-    ("wall", "tests", "message"), [(51, 3, Message.NOTHING), (53, 9, Message.UPDATE), (60, 3, Message.UPDATE)]
+    ("wall", "tests", "message"), [(55, 3, Message.NOTHING), (55, 9, Message.UPDATE), (60, 3, Message.UPDATE)]
 )
 def test_a_relapse_waits_some_seconds_for_its_share(wall, tests, message):
-    sent = replace(RECOVERED, claim=claim_of(with_row(Kind.REJECTED, 3, 24)))
-    again = with_row(Kind.REJECTED, 1, tests, onset_wall=50.0, last_failure_wall=50.0)
-    assert message_due(at(wall, sent, again)).message is message
-
-
-@pytest.mark.parametrize(("failed_wall", "message"), [(50.0, Message.NOTHING), (55.0, Message.UPDATE)])
-def test_a_change_that_follows_a_repair_is_not_sent(failed_wall, message):
-    sent = replace(OUTDATED, claim=claim_of(disconnected(1)))
-    moved = disconnected(1, scope=on_node("n2"), last_failure_wall=failed_wall)
-    assert message_due(at(60, sent, moved)).message is message
+    sent = having_sent(with_row(Kind.REJECTED, 3, 24), RECOVERED)
+    assert message_due(after(50, wall, sent, with_row(Kind.REJECTED, 1, tests))).message is message
 
 
 @pytest.mark.parametrize(("clients", "message"), [(3, Message.NOTHING), (2, Message.UPDATE)])
-def test_an_outage_is_sent_at_once_unless_the_page_has_shown_it(clients, message):
-    sent = replace(PAGED, claim=claim_of(disconnected(clients)))
-    down = disconnected(3, outages=(Outage("us-east", (), 0, True),))
-    assert message_due(at(1, sent, down)).message is message
+def test_an_outage_is_sent_within_seconds_unless_the_page_has_shown_it(clients, message):
+    down = disconnected(3, outages=DOWN.outages)
+    assert message_due(after(1, 6, having_sent(disconnected(clients)), down)).message is message
+
+
+def test_the_wait_of_an_update_begins_again_when_the_failure_gets_worse():
+    waiting = after(1, 44, PAGED, MOVED)
+    worse = after(1, 45, PAGED, replace(GROWN, scope=MOVED.scope))
+    assert waiting.change.wall == 1
+    worse = changed(worse, earlier_change=waiting.change)
+    assert (worse.change.wall, message_due(worse).message) == (45, Message.NOTHING)
+
+
+def test_a_share_that_it_has_had_before_is_no_growth():
+    high, low = with_row(Kind.REJECTED, 60, 100), with_row(Kind.REJECTED, 20, 100)
+    relapse = replace(low, measured=(replace(low.measured[0], worst=high.measured[0].worst),))
+    assert News.WORSE in news_between(claim_of(low), claim_of(high))
+    assert news_between(claim_of(relapse), claim_of(high)) == {}
+
+
+@pytest.mark.parametrize(
+    ("before", "now"),
+    [
+        [{"outages": (Outage("us-east", pods, len(pods), True),)} for pods in (("a", "b"), ("b", "c", "d"))],
+        [{"pattern": Pattern(Form.SPLIT, ((), ()), is_incomplete)} for is_incomplete in (False, True)],
+    ],
+)
+def test_a_difference_that_changes_neither_place_nor_advice_is_no_news(before, now):
+    assert news_between(claim_of(replace(FAILING, **before)), claim_of(replace(FAILING, **now))) == {}
 
 
 def test_a_failure_on_another_node_is_another_failure_and_a_larger_share_is_not():
@@ -218,7 +267,7 @@ def test_a_failure_on_another_node_is_another_failure_and_a_larger_share_is_not(
     assert news_between(claim_of(FAILING), claim_of(GROWN)).keys() == {News.WORSE}
 
 
-def test_another_next_step_alone_is_no_news():
+def test_another_thing_to_look_at_is_no_news():
     anywhere = replace(FAILING, scope=Scope((), Rate(5, 10)))
     remote = replace(anywhere, topology=Topology(rooms_server="rooms.example"))
     assert briefing(remote).advice != briefing(anywhere).advice

@@ -47,9 +47,9 @@ def test_a_pod_that_is_cut_off_after_a_healthy_rollout_is_to_be_taken_out():
             await trio.sleep(30.0)
             assert played.messages == []
             chat.nodes[0].engine = "cut off"
-            await trio.sleep(15.0)
+            await trio.sleep(75.0)
 
     result = run("names", 1, script)
-    page = result.messages[0]
-    assert page.briefing["advice"]["action"] == "take-out"
-    assert page.briefing["advice"]["names"] == [result.chat.nodes[0].name]
+    name = result.chat.nodes[0].name
+    assert {message.advice[0] for message in result.messages} <= {"check-node-links", "take-out"}
+    assert result.messages[-1].advice == ("take-out", {name})

@@ -13,7 +13,7 @@ from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.evidence import Evidence, Falsehood
 from tests.simulation.whole.record import Use
 
-AT_NODES = {Remedy.READ_LOGS, Remedy.TAKE_OUT, Remedy.CHECK_LOST_NODE}
+AT_NODES = {Remedy.READ_LOGS, Remedy.TAKE_OUT, Remedy.CHECK_LOST_NODE, Remedy.TRY_OTHER_ACCOUNT}
 AT_ALL_NODES = {Remedy.CHECK_SHARED, Remedy.CHECK_SERVERS, Remedy.CHECK_REGION, Remedy.CHECK_PROXY}
 """These are also right for the fault of a node, if the canaries use no other."""
 OF_A_BUILD = {Remedy.ROLL_BACK, Remedy.CHECK_NODE_LINKS, Remedy.CHECK_FUNCTION, *AT_NODES, *AT_ALL_NODES}
@@ -38,8 +38,8 @@ RIGHT: dict[str, set[Remedy]] = {
     "pod replaced": {Remedy.READ_LOGS},
     "link cut": OF_A_LINK,
     "unplugged": OF_A_LINK,
-    "user banned": {Remedy.CHECK_ACCOUNTS, Remedy.CHECK_LOGIN, Remedy.READ_LOGS},
-    "accounts deaf": {Remedy.CHECK_REGION, Remedy.CHECK_ACCOUNTS, Remedy.READ_LOGS},
+    "user banned": {Remedy.CHECK_ACCOUNTS, Remedy.CHECK_LOGIN, Remedy.READ_LOGS, Remedy.TRY_OTHER_ACCOUNT},
+    "accounts deaf": {Remedy.CHECK_REGION, Remedy.CHECK_ACCOUNTS, Remedy.READ_LOGS, Remedy.TRY_OTHER_ACCOUNT},
 }
 """The actions that are right for each kind of disruption."""
 
@@ -55,7 +55,8 @@ def false_advice(
     """Yield what is wrong with the advice. `failed` are the uses that have failed as the message states."""
     advice, said = brief.advice, repr(brief.next_step)
     findings = findings_of(message.incident)
-    if advice == Advice(Remedy.UNDO_ROLLOUT):  # it claims no cause, so the step after "If not" must be right
+    # These claim no cause, so the step for the case that it was no rollout must be right.
+    if advice in (Advice(Remedy.UNDO_ROLLOUT), Advice(Remedy.CHECK_ROLLOUT)):
         advice = advice_without_rollout(findings, findings.suspects.rollout)
     if advice is None and not message.incident.has_stopped:
         yield Falsehood("advice", "there is none", "the failure goes on")

@@ -29,6 +29,8 @@ STEP_S = 15.0
 """The last message about an incident is read again at this interval."""
 NEARLY_ALL = 0.9
 
+NO_OUTAGE = "no outage"
+
 LIMITED = "down for test clients"
 """Without these words, an outage claims to spare no client, at any agent."""
 
@@ -94,10 +96,16 @@ class Claims:
             is_silenced |= exemptions.has_younger_sessions(self._run, self._incident, at)
             is_silenced |= exemptions.is_searching(self._run, self._incident, at)
             found = [] if is_silenced else list(self.falsehoods(at))
+            if self._follows_recovery():  # until the end, only what is worse gets a message
+                found = [one for one in found if one.said == NO_OUTAGE]
             false_since = {one.said: false_since.get(one.said, at) for one in found}
             if overdue := [(at, one) for one in found if at >= false_since[one.said] + exemptions.LAST_S]:
                 return overdue
         return []
+
+    def _follows_recovery(self) -> bool:
+        earlier = (one for one in self._messages if one.at < self._message.at)
+        return any(one.subject == self._message.subject and one.incident.recovering for one in earlier)
 
     def _told(self, at: float) -> list[Incident]:
         """Return the failures that the last messages about these shards describe as present."""
@@ -112,7 +120,7 @@ class Claims:
         refutation = self._evidence.refutation
         down_at = self._down_since(at)
         if down_at and not any(one.down_shards for one in self._told(at)):
-            yield Falsehood("phase", "no outage", f"every node is down since {down_at:.0f} s")
+            yield Falsehood("phase", NO_OUTAGE, f"every node is down since {down_at:.0f} s")
         if incident.users:
             # No account can be tested in a chat that is down, so the state before the outage counts.
             yield from self._false_accounts(incident.users, down_at or at)

@@ -57,7 +57,7 @@ ROLLBACK = Advice(Remedy.ROLL_BACK, (LOCAL_FANOUT.name,))
 ADVICE = {
     bad_deploy: {ROLLBACK},
     dead_node: {Advice(Remedy.TAKE_OUT, ("s0-1",))},
-    spreading_loss: {Advice(Remedy.TAKE_OUT, ("s0-1",)), Advice(Remedy.CHECK_SHARED)},
+    spreading_loss: {Advice(Remedy.TRY_OTHER_ACCOUNT, ("s0-1",)), Advice(Remedy.CHECK_SHARED)},
     two_rows: {Advice(Remedy.CHECK_SHARED)},
     failure_after_a_repair: {ROLLBACK, Advice(Remedy.CHECK_SHARED)},
 }

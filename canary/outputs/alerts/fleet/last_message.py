@@ -22,7 +22,7 @@ def has_paged_since(last: LastMessage, given: Acknowledgement) -> bool:
     )  # the id holds with a wrong clock too
 
 
-def as_sent(last: LastMessage, claim: Claim | None, changed_wall: float) -> PreviousMessage:
+def as_sent(last: LastMessage, claim: Claim | None) -> PreviousMessage:
     """Return a record as the rules of messages read it. `claim` is that of its state."""
     if last.is_over:
         return PreviousMessage(topic=Topic.END, wall=last.sent_wall)
@@ -34,7 +34,7 @@ def as_sent(last: LastMessage, claim: Claim | None, changed_wall: float) -> Prev
         stopped_wall=inf if stopped_wall is None else stopped_wall,
         in_a_row=last.news,
         is_acknowledged=last.is_acknowledged,
-        changed_wall=changed_wall,
+        has_relapsed=last.has_relapsed,
     )
 
 
@@ -48,7 +48,10 @@ def after_message(
         return LastMessage(before.thread, number, now_wall, notice.at_wall, is_over=True)
     if stage == "acknowledged":
         return replace(before, number=number, is_acknowledged=True)
-    sent = replace(before, number=number, sent_wall=now_wall, event_wall=notice.at_wall)
+    has_relapsed = before.has_relapsed or before.recovering_since_wall is not None
+    sent = replace(
+        before, number=number, sent_wall=now_wall, event_wall=notice.at_wall, has_relapsed=has_relapsed
+    )
     sent = replace(
         sent, recovering_since_wall=None, is_acknowledged=sent.is_acknowledged and stage != "opened"
     )

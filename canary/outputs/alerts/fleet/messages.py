@@ -31,7 +31,6 @@ from canary.outputs.alerts.receiver import Receiver
 from canary.outputs.alerts.routing.router import Router
 from canary.outputs.briefing.updates import update_text
 from canary.outputs.news.claim import claim_of
-from canary.outputs.news.differences import News
 from canary.outputs.news.due import Message, message_due
 from canary.outputs.news.situation import (
     LATER_S,
@@ -40,6 +39,7 @@ from canary.outputs.news.situation import (
     PreviousMessage,
     Situation,
     Subject,
+    UnsentChange,
 )
 from canary.outputs.status.coordination import LastMessage
 from canary.outputs.status.other_regions import with_working_regions
@@ -114,7 +114,7 @@ class SharedMessages:
         # A peer that could not reach this agent may have ended their common alert.
         self._renews = bool(self._needs().common_suffix and link.answers.urls)
         self._repeat_s = RENEW_S if self._renews else receiver.refresh().every_s
-        self._pause_s = receiver.around.times.worse_s
+        self._pause_s = receiver.around.times.pause_s
         self.review_s = min(REVIEW_S, self._repeat_s)
         self._started_at = trio.current_time()
         self._run_wall = link.answers.wall() if receiver.around.standing else -inf
@@ -122,8 +122,8 @@ class SharedMessages:
         """The subjects whose first message has waited for the maintenance of a peer."""
         self._ranks: dict[str, tuple[bool, bool, float]] = {}
         """Of the open incidents that share an alert, that with the highest rank sends its messages."""
-        self._changed_since: dict[str, float] = {}
-        """Subject -> since when the last message is no longer true."""
+        self._changes: dict[str, tuple[int, UnsentChange | None]] = {}
+        """Subject -> the number of the last message, and what has changed since that one."""
 
     async def send(
         self, due: DueNotification, deliver: Deliver, latest: Callable[[str], Notification | None]
@@ -168,7 +168,6 @@ class SharedMessages:
             sent = structs.replace(sent, key=message.key, is_left_open=is_left_open, reason=view.reason)
             self.log.record(subject, structs.replace(sent, is_refused=result.status == "refused"))
             self._link.sent_at = trio.current_time()
-            self._changed_since.pop(subject, None)
         return result
 
     def _key(self, view: _FleetView, stage: Stage) -> str:
@@ -213,7 +212,7 @@ class SharedMessages:
             return
         self._ranks.pop(notice.subject, None)
         self.log.open.discard(notice.subject)
-        self._changed_since.pop(notice.subject, None)
+        self._changes.pop(notice.subject, None)
         if notice.incident and not self._shards:  # the whole incident may still be open
             self._link.note_ended(notice.incident)
 
@@ -241,24 +240,17 @@ class SharedMessages:
                 view.acknowledgement, view.is_acknowledged = given, given.holds_at(self._answers.wall())
             situation = self._situation(view)
             message, view.reason = message_due(situation)
-            self._note_change(notice.subject, situation)
+            if view.last and not notice.over:
+                self._changes[notice.subject] = view.last.number, situation.change
             return view, STAGES[message]
         # After a bug, each change is sent with the figures of this agent.
         view = _FleetView(notice, self._last.get(notice.subject), incident=notice.incident)
         return view, None if due.is_refresh else due.stage
 
-    def _note_change(self, subject: str, situation: Situation) -> None:
-        if situation.silences.has_maintenance or situation.silences.is_acknowledged:
-            return
-        if News.CHANGED in situation.news:
-            self._changed_since.setdefault(subject, situation.wall)
-        elif situation.subject.phase is not Phase.PAUSED:  # a rare failure pauses, which reverts no change
-            self._changed_since.pop(subject, None)
-
     def _situation(self, view: _FleetView) -> Situation:
-        last, changed_wall = view.last, self._changed_since.get(view.notice.subject, inf)
+        last = view.last
         claim = claim_of(last.state) if last and last.state else None
-        sent = as_sent(last, claim, changed_wall) if last else PreviousMessage()
+        sent = as_sent(last, claim) if last else PreviousMessage()
         # After a start, an incident may be open only because its end has not been measured yet.
         may_renew = view.incident is not None and trio.current_time() > self._started_at + RENEW_S
         address = Address(
@@ -268,7 +260,10 @@ class SharedMessages:
             reopens=self._needs().updates_trigger,
         )
         wall, routing = self._answers.wall(), self._router.routing(view.notice)
-        return Situation(sent, self._subject(view), self._silences(view), address, wall, routing)
+        number, change = self._changes.get(view.notice.subject, (0, None))
+        if last is None or last.number != number:  # this agent or a peer has sent it
+            change = None
+        return Situation(sent, self._subject(view), self._silences(view), address, wall, routing, change)
 
     def _subject(self, view: _FleetView) -> Subject:
         notice = view.notice

@@ -183,11 +183,18 @@ class Agent(HttpSender):
         return replace(replace(status, **vars(self.link.published())), acknowledgements=self.acknowledgements)
 
     def sees(self, failed: int = 2, name: str = "i", **fields) -> Incident:
-        """Report that `failed` of 10 deliveries fail now."""
-        now, rate = self.wall(), Rate(failed, 10)
+        """Report that `failed` tenths of the deliveries fail now."""
+        now, rate = self.wall(), Rate(5 * failed, 50)
         new = replace(incident(), id=IncidentId(f"{name}-{self.name}"), onset_wall=now - 4, opened_wall=now)
         course = {"current": rate, "worst": rate, "deliveries": rate, "recovering": None}
         return self._report(replace(self.open.get(new.id, new), **course, last_failure_wall=now, **fields))
+
+    async def keeps_seeing(self, for_s: float, **fields) -> None:
+        """Call `sees` every few seconds, as often as the judge counts a new incident again."""
+        with trio.move_on_after(for_s):
+            while True:
+                self.sees(**fields)
+                await trio.sleep(5)
 
     def sees_recovery(self, name: str = "i") -> None:
         known = self.open[f"{name}-{self.name}"]

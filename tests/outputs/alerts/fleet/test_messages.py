@@ -10,7 +10,7 @@ from canary.events.acknowledgements import Acknowledgement
 from canary.outputs.alerts.fleet.absence import ABSENT_S, absence_subject
 from canary.outputs.alerts.fleet.answers import GRACE_S, QUICK_S
 from canary.outputs.alerts.fleet.messages import TURN_S
-from canary.outputs.news.situation import PAUSE_MAX_S, WORSE_S
+from canary.outputs.news.situation import PAUSE_MAX_S, PAUSE_S, SETTLE_S
 from tests.outputs.alerts.fleet.rig import fleet, on_node, paged
 
 
@@ -171,7 +171,7 @@ async def test_two_faults_and_a_later_one_each_have_their_own_messages(autojump_
 async def test_a_slow_growth_is_one_update_and_small_changes_are_none(autojump_clock):
     async with fleet("a", "b") as world:
         agents = await paged(world)
-        for failed in (2, 1, 2, 7, 7, 7):
+        for failed in (2, 1, 2, 7, 7, 7, 7):
             for agent in agents:
                 agent.sees(failed)
             await trio.sleep(15)
@@ -183,17 +183,16 @@ async def test_a_place_that_changes_all_the_time_sends_ever_fewer_updates(autoju
     async with fleet("a") as world:
         (agent,) = await paged(world)
         for number in range(40):
-            agent.sees(scope=on_node(f"n{number}"))
-            await trio.sleep(30)
+            await agent.keeps_seeing(30, scope=on_node(f"n{number}"))
     pauses = [later[1] - earlier[1] for earlier, later in pairwise(world.posts)]
-    assert (pauses[0], pauses[-1]) == pytest.approx((WORSE_S, PAUSE_MAX_S), abs=5)
+    assert (pauses[0], pauses[-1]) == pytest.approx((PAUSE_S, PAUSE_MAX_S), abs=10)
 
 
 @pytest.mark.parametrize(
     ("change", "within_s", "words"),
     [
-        ({"failed": 8, "outages": (Outage("us-east", (), 0, True),)}, 1, ["PAGE", "UPDATE"]),
-        ({"failed": 8, "scope": on_node("n9")}, WORSE_S, ["PAGE", "UPDATE"]),
+        ({"failed": 8, "outages": (Outage("us-east", (), 0, True),)}, 2 * SETTLE_S, ["PAGE", "UPDATE"]),
+        ({"failed": 8, "scope": on_node("n9")}, PAUSE_S + 5, ["PAGE", "UPDATE"]),
         ({"failed": 8, "kind": Kind.LATE}, PAUSE_MAX_S, ["PAGE"]),
         ({"failed": 1}, PAUSE_MAX_S, ["PAGE"]),
     ],
@@ -205,8 +204,7 @@ async def test_only_a_failure_that_is_worse_or_elsewhere_gets_an_update(
         agent = world.start("a")
         agent.sees(8)
         await trio.sleep(5)
-        agent.sees(**change)
-        await trio.sleep(within_s)
+        await agent.keeps_seeing(within_s, **change)
     assert world.words() == words
 
 
@@ -254,22 +252,68 @@ async def test_a_relapse_while_the_recovery_is_sent_is_not_lost(autojump_clock):
         agent.sees_recovery()
         await trio.sleep(0.001)
         agent.sees()
-        await trio.sleep(5)
+        await trio.sleep(2 * SETTLE_S)
     assert world.words() == ["PAGE", "RECOVERING", "UPDATE"]
 
 
-async def test_a_relapse_is_an_update_and_each_recovery_is_sent_and_has_no_reminders(autojump_clock):
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_failure_that_comes_and_goes_makes_four_messages(autojump_clock, restarts):
     async with fleet("a", "b") as world:
-        agents = await paged(world, repeat_s=60.0)
-        for _ in range(2):
-            for agent in agents:
+        await paged(world)
+        for _ in range(5):
+            for agent in world.agents.values():
                 agent.sees_recovery()
-            await trio.sleep(70)
-            for agent in agents:
-                agent.sees()
-            await trio.sleep(8)
-    assert world.words() == ["PAGE", "RECOVERING", "UPDATE", "RECOVERING", "UPDATE"]
+            await trio.sleep(30)
+            for agent in list(world.agents.values()) if restarts else ():
+                agent.kill()
+                world.start(agent.name, before=agent)
+            for agent in world.agents.values():
+                await agent.keeps_seeing(35)
+        for agent in world.agents.values():
+            agent.sees_the_end()
+        await trio.sleep(10)
+    assert world.words() == ["PAGE", "RECOVERING", "UPDATE", "RESOLVED"]
     assert "Next:" not in world.texts()[1]
+
+
+async def test_a_recovery_has_no_reminders_and_a_relapse_has(autojump_clock):
+    async with fleet("a") as world:
+        (agent,) = await paged(world, repeat_s=60.0)
+        for _ in range(2):
+            agent.sees_recovery()
+            await trio.sleep(70)
+            await agent.keeps_seeing(10)
+    assert world.words() == ["PAGE", "RECOVERING", "UPDATE", "STILL OPEN"]
+
+
+@pytest.mark.parametrize(
+    ("change", "page_after_s"),
+    [({"kind": Kind.LOST}, 1), ({"outages": (Outage("us-east", (), 0, True),)}, 3), ({"failed": 9}, 20)],
+)
+@pytest.mark.parametrize("has_recovered", [False, True])
+async def test_a_change_that_the_judge_finds_worth_a_page_is_no_update_first(
+    autojump_clock, change, page_after_s, has_recovered
+):
+    async with fleet("a") as world:
+        (agent,) = await paged(world)
+        await agent.keeps_seeing(100)
+        if has_recovered:
+            agent.sees_recovery()
+            await trio.sleep(10)
+            page_after_s = 1
+        await agent.keeps_seeing(page_after_s, **change)
+        await agent.keeps_seeing(100, escalations=1, **change)
+    assert [word for word in world.words() if word != "RECOVERING"] == ["PAGE", "PAGE"]
+
+
+async def test_an_update_that_has_waited_for_its_pause_is_not_sent_after_the_repair(autojump_clock):
+    async with fleet("a") as world:
+        (agent,) = await paged(world)
+        await agent.keeps_seeing(25, failed=8)
+        await trio.sleep(60)  # to show that connections work again takes so long
+        agent.sees_recovery()
+        await trio.sleep(5)
+    assert world.words() == ["PAGE", "RECOVERING"]
 
 
 async def test_a_ticket_that_begins_to_page_and_an_escalation_page_at_once(autojump_clock):
@@ -299,8 +343,7 @@ async def test_an_update_is_sent_after_the_clock_was_set_back(autojump_clock):
     async with fleet("a") as world:
         (agent,) = await paged(world, ahead_s=86400.0)
         agent.kill()
-        world.start("a", before=agent).sees(8)
-        await trio.sleep(50)
+        await world.start("a", before=agent).keeps_seeing(55, failed=8)
     assert world.words() == ["PAGE", "UPDATE"]
 
 
@@ -318,8 +361,7 @@ async def test_an_acknowledgement_on_one_agent_stops_the_reminders_of_all_and_ou
         a.kill()
         await trio.sleep(120)
         assert len(world.posts) == 2
-        b.sees(2 if ends == "by time" else 8)
-        await trio.sleep(15)
+        await b.keeps_seeing(30, failed=2 if ends == "by time" else 8)
     assert world.words()[2:] == ["STILL OPEN" if ends == "by time" else "UPDATE"]
 
 

@@ -56,7 +56,7 @@ COURSE = (
     replace(WORSE, recovering=Recovering(AT + 60, AT + 180)),
     replace(WORSE, kind=Kind.LOST, resolved_wall=AT + 180),
 )
-WORDS = ["PAGE", "PAGE", "RECOVERING", "UPDATE", "RECOVERING", "RESOLVED"]
+WORDS = ["PAGE", "PAGE", "RECOVERING", "UPDATE", "RESOLVED"]
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ async def test_each_service_wakes_a_person_twice_and_nothing_stays_open(tmp_path
     assert [one["text"].split("*")[1] for one in got["slack"]] == WORDS
     assert [message["Subject"].split()[0] for message in mailbox.messages] == WORDS
     stages = [one["type"].removeprefix("incident.") for one in got["webhook"]]
-    assert stages == ["opened", "opened", "updated", "updated", "updated", "resolved"]
+    assert stages == ["opened", "opened", "updated", "updated", "resolved"]
 
 
 async def test_closed_leaves_the_alert_open_wakes_no_one_and_the_next_incident_pages(
