@@ -391,11 +391,11 @@ def test_an_address_in_use_is_one_clear_error():
 
 
 def test_an_invalid_address_is_one_clear_error():
-    with pytest.raises(EndpointError, match=r"cannot listen on 300[.]0[.]0[.]1:1: (?!Unknown error)"):
-        bind("300.0.0.1:1")
+    with pytest.raises(EndpointError, match=r"cannot listen on \[fe80::1%none]:1: (?!Unknown error)"):
+        bind("[fe80::1%none]:1")
 
 
-@pytest.mark.parametrize("listen", ["", "localhost", "127.0.0.1:http", "a..b:0"])
+@pytest.mark.parametrize("listen", ["", "localhost", "127.0.0.1:http", "a..b:0", "300.0.0.1:1"])
 def test_a_text_that_is_no_address_is_one_clear_error(listen):
     with pytest.raises(EndpointError, match="is not an address to listen on; write it like"):
         bind(listen)
