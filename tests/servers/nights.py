@@ -3,12 +3,13 @@
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.servers.balancers import THREE_NAMED, HaProxy, Nginx
+from tests.servers.recording.plain import CentrifugoClients, PlainClients
 from tests.servers.sites import (
     Site,
     behind,
@@ -40,6 +41,10 @@ class Act:
     """Whether the whole chat is down."""
     wrong_advice: tuple[str, ...] = ()
     """Words that lead away from this cause."""
+    pause_s: float = 0.0
+    """For so long before it, the chat works."""
+    restarts_agent: bool = False
+    """Whether the agent restarts when half of its time is over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +57,8 @@ class Night:
     """For so long after the repair, the chat may still fail."""
     tested_every_s: float = 0.0
     """The time between two tests of the path that fails, if not every heartbeat tests it."""
+    users: type[PlainClients] | None = None
+    """If set, the acts are one incident, whose course is compared with what these clients saw."""
 
 
 def between(cause: Callable[[Any], object], repair: Callable[[Any], object]) -> Fault:
@@ -113,6 +120,12 @@ SPLIT = Act(
 )
 NO_EVENTS = Act("n2 shares no events for longer than a session lasts", N2_ALONE, 240, {"undelivered"})
 
+NODE_CUT = Act("n2 without Redis", N2_CUT, 45, SENDS | SILENCE)
+CUT_AGAIN = [
+    replace(NODE_CUT, pause_s=pause_s, lasts_s=lasts_s)
+    for pause_s, lasts_s in [(25, 20), (12, 15), (35, 25), (20, 15)]
+]
+
 behind_nginx = partial(behind, Nginx)
 """The shard does not know its nodes."""
 behind_haproxy = partial(behind, HaProxy, method="least", keys=THREE_NAMED)
@@ -168,7 +181,12 @@ NIGHTS = {
     "socketio-frozen": Night(on_socketio, [NODE_FROZEN]),
     "socketio-worse": Night(on_socketio, [NODE_KILLED, ALL_KILLED], pages=2),
     "centrifugo-redis": Night(on_centrifugo, [Act("Redis stopped", NO_REDIS, 45, SENDS | SILENCE)]),
-    "centrifugo-cut": Night(on_centrifugo, [Act("n2 without Redis", N2_CUT, 45, SENDS | SILENCE)]),
+    "centrifugo-cut": Night(on_centrifugo, [NODE_CUT]),
+    "centrifugo-flapping": Night(on_centrifugo, [NODE_CUT, *CUT_AGAIN], users=CentrifugoClients),
+    "centrifugo-phases": Night(on_centrifugo, [NODE_CUT, NODE_KILLED], users=CentrifugoClients),
+    "centrifugo-agent-restart": Night(
+        on_centrifugo, [replace(NODE_CUT, lasts_s=100, restarts_agent=True)], users=CentrifugoClients
+    ),
     "centrifugo-killed": Night(on_centrifugo, [NODE_KILLED]),
     "centrifugo-frozen": Night(on_centrifugo, [NODE_FROZEN]),
     "prosody-restart": Night(on_prosody, [Act("killed", RESTARTED, 30, SESSIONS, is_total=True)]),

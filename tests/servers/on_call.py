@@ -5,9 +5,10 @@ import os
 import secrets
 import signal
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 
 import msgspec
@@ -41,6 +42,7 @@ class OnCall:
     site: Site
     agent: Running
     receiver: Receiver
+    start_agent: Callable[[], Running]
     notes: list[tuple[float, str]] = field(default_factory=list)
 
     def messages(self, *stages: str) -> list[Json]:
@@ -69,6 +71,11 @@ class OnCall:
         present = (one for one in incidents if one.function == TEXT and not one.has_stopped)
         return {kind.value for one in present for kind in (one.kind, *one.also)}
 
+    def restart_agent(self) -> None:
+        self.note("the agent restarts")
+        self.agent.end(signal.SIGTERM)
+        self.agent = self.start_agent()
+
     def wait_resolved(self) -> None:
         self.receiver.wait(lambda _: self.subjects("PAGE") <= self.subjects("RESOLVED"), RESOLVED_WITHIN_S)
 
@@ -91,26 +98,23 @@ class OnCall:
 def watched(
     night: Night, place: Path, settings: str = "", listen: str = "none", program: Sequence[object] = (CANARY,)
 ) -> Iterator[OnCall]:
-    with night.site(place) as site, Receiver() as receiver:
+    with night.site(place) as site, Receiver() as receiver, ExitStack() as agents:
         with (place / "regions.toml").open("a") as config:
             config.write(
                 f'\n{settings}[alerts.oncall]\nkind = "webhook"\nurl = "{receiver.url}"\nsecret_env = "KEY"\n'
             )
         environ = {**site.environ, "KEY": base64.b64encode(secrets.token_bytes(32)).decode()}
-        with canary_running(
-            "run",
-            "--json",
-            "--listen",
-            listen,
-            out=place / "events",
-            cwd=place,
-            environ=environ,
-            program=program,
-        ) as agent:
-            on_call = OnCall(site, agent, receiver)
-            try:
-                agent.wait_event("settled", lambda event: event["verdict"] == "delivered")
-                yield on_call
-                agent.end(signal.SIGTERM)
-            finally:
-                on_call.print_transcript()
+        outputs = (place / f"events{number or ''}" for number in count())
+
+        def start_agent() -> Running:
+            words = "run", "--json", "--listen", listen
+            running = canary_running(*words, out=next(outputs), cwd=place, environ=environ, program=program)
+            return agents.enter_context(running)
+
+        on_call = OnCall(site, start_agent(), receiver, start_agent)
+        try:
+            on_call.agent.wait_event("settled", lambda event: event["verdict"] == "delivered")
+            yield on_call
+            on_call.agent.end(signal.SIGTERM)
+        finally:
+            on_call.print_transcript()

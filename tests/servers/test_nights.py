@@ -6,12 +6,15 @@ server that is short of CPU has failures of its own.
 
 import time
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 
 import pytest
 
-from tests.servers.nights import NIGHTS, Act
+from tests.servers.nights import NIGHTS, Act, Night
 from tests.servers.on_call import AGENT, SHORT, STAGES, OnCall, watched
+from tests.servers.recording.plain import PATIENCE_S, truth
+from tests.simulation.incidents.rules import MESSAGES_MAX, TIME_ERROR_S
 from tests.support.proving import Json, wait_until
 
 pytestmark = pytest.mark.servers
@@ -61,10 +64,59 @@ def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
         yield f"reported as down: {'all' if is_total else down}"
 
 
+def play_beside_users(night: Night, on_call: OnCall) -> list[float]:
+    """Play all acts until the incident is resolved. Return when each failed test of the users began."""
+    servers = on_call.site.servers
+    nodes = list(servers.urls.values())
+    users = night.users(nodes, nodes, servers.secret)
+    with users.running():
+        time.sleep(CALM_S)
+        began_wall = time.time()
+        for act in night.acts:
+            time.sleep(act.pause_s)
+            on_call.note(act.title)
+            with act.fault(servers):
+                time.sleep(act.lasts_s / 2)
+                if act.restarts_agent:
+                    on_call.restart_agent()
+                time.sleep(act.lasts_s / 2)
+            on_call.note("repaired")
+        on_call.wait_resolved()
+    on_call.notes += truth(users.tests, began_wall)
+    return [test.wall for test in users.tests if not test.has_worked]
+
+
+def false_course(night: Night, messages: list[Json], failed_walls: list[float]) -> Iterator[str]:
+    """Yield what the messages state about the begin, the pauses and the end, and the users did not see."""
+    for message in messages:
+        stage, at = message["stage"], message["wall"]
+        times = {"onset": min(failed_walls)}
+        if stage == "RESOLVED":
+            times["last_failure"] = max(failed_walls)
+        for name, true_wall in times.items():
+            if abs(error_s := datetime.fromisoformat(message[name]).timestamp() - true_wall) > TIME_ERROR_S:
+                yield f"`{name}` of {stage} is off by {error_s:.0f} s"
+        # Canary needs a few seconds to notice that the fault is back.
+        ages_s = [at - wall for wall in failed_walls if at - 2 * PATIENCE_S < wall < at]
+        if stage == "RECOVERING" and ages_s and min(ages_s) < 2 and max(ages_s) > PATIENCE_S:
+            yield "RECOVERING while users fail"
+    stages = [message["stage"] for message in messages]
+    changes = len({act.title for act in night.acts}) - 1
+    if len(stages) > MESSAGES_MAX + changes or stages.count("RECOVERING") > 1:
+        yield f"too many messages: {stages}"
+    if len({message["subject"] for message in messages}) != 1 or "unobserved" in messages[-1]:
+        yield "it is not one incident that ends with proof"
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("name", NIGHTS)
 def test_night(name: str, tmp_path: Path):
     night, wrong = NIGHTS[name], []
+    if night.users:
+        with watched(night, tmp_path) as on_call:
+            failed_walls = play_beside_users(night, on_call)
+        assert list(false_course(night, on_call.messages(), failed_walls)) == []
+        return
     with watched(night, tmp_path, listen=AGENT) as on_call:
         time.sleep(CALM_S)
         assert on_call.messages() == [], "the chat or this machine is not healthy"

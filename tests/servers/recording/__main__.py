@@ -11,7 +11,7 @@ from tests.judge.nights.recording import Recording
 from tests.servers.nights import NIGHTS
 from tests.servers.on_call import SHORT, watched
 from tests.servers.recording import agent
-from tests.servers.recording.plain import PlainClients
+from tests.servers.recording.plain import SocketIoClients
 
 CALM_S, ACT_MAX_S = 20.0, 60.0
 ON_SOCKETIO = [name for name in NIGHTS if name.startswith(("socketio", "nginx", "haproxy"))]
@@ -24,7 +24,7 @@ def record(name: str, place: Path) -> None:
         servers = on_call.site.servers
         nodes = list(servers.urls.values())
         doors = [servers.balancer.url] if hasattr(servers, "balancer") else nodes
-        plain = PlainClients(nodes, doors, servers.secret)
+        plain = SocketIoClients(nodes, doors, servers.secret)
         with plain.running():
             time.sleep(CALM_S)
             for act in night.acts:

@@ -9,23 +9,21 @@ import subprocess
 import sys
 import time
 from argparse import ArgumentParser
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.judge.nights.recording import PlainTest
 from tests.servers.balancers import NODE_FROM, HaProxy
 from tests.servers.nights import Night
 from tests.servers.on_call import OnCall, watched
 from tests.servers.on_redis import REDIS_PORT
-from tests.servers.recording.plain import PlainClients
+from tests.servers.recording.plain import SocketIoClients, truth
 from tests.servers.sites import BalancedSocketIo, Site, write_example
 
 SETTINGS = '[detection]\nresolve_hold = "20s"\ntolerated_latency = "1s"\n'
-CALM_S, AFTERMATH_S, WINDOW_S = 40, 20, 20
+CALM_S, AFTERMATH_S = 40, 20
 SPARE = ("n5", "n6")
 
 
@@ -181,27 +179,9 @@ def site(network: str, place: Path) -> Iterator[Site]:
         yield Site(chat, {"CHAT_PASSWORD": chat.secret})
 
 
-def truth(tests: Sequence[PlainTest], from_wall: float) -> Iterator[tuple[float, str]]:
-    """Yield notes with the first and the last failure of each activity, and its counts in each window."""
-    windows, failed_walls = defaultdict(list), defaultdict(list)
-    for test in tests:
-        windows[(test.wall - from_wall) // WINDOW_S + 1, test.activity].append(test.has_worked)
-        if not test.has_worked:
-            failed_walls[test.activity].append(test.wall)
-    for (number, activity), results in windows.items():
-        if failed := results.count(False):
-            yield (
-                from_wall + number * WINDOW_S,
-                f"   plain {activity}: {failed} of {len(results)} have failed",
-            )
-    for activity, walls in failed_walls.items():
-        yield min(walls), f"   plain {activity}: first failure"
-        yield max(walls), f"   plain {activity}: last failure"
-
-
 def play(script: Callable[[Chat], Stages], on_call: OnCall) -> None:
     chat = on_call.site.servers
-    plain = PlainClients(list(chat.urls.values()), [chat.balancer.url], chat.secret)
+    plain = SocketIoClients(list(chat.urls.values()), [chat.balancer.url], chat.secret)
     with plain.running():
         time.sleep(CALM_S)
         began_wall = time.time()
