@@ -282,8 +282,8 @@ BUGS = (
     Bug(
         "tense: a present failure has a headline in the past tense",
         "outputs/briefing/headline",
-        "rows_symptom(result_rows(incident), incident.kind, is_over)",
-        "rows_symptom(result_rows(incident), incident.kind, True)",
+        "incident.kind, is_over, incident)",
+        "incident.kind, True, incident)",
         play="bad_deploy",
     ),
     Bug(

@@ -2,6 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any
@@ -46,6 +48,9 @@ OFFSETS_S = 5.0
 """The offset of a heartbeat is remembered for at least this time, or for the next 80 publications. Nearly all
 lookups come a second after the heartbeat. A later one searches the history.
 """
+
+ReplyLimit = Callable[[], AbstractContextManager[None]]
+"""Returns a block that limits the wait for one reply."""
 
 
 class LiveOffsets:
@@ -132,11 +137,17 @@ class CentrifugoConnection(LiveSession):
         reply, _ = await self.ask("subscribe", channel=channel, recoverable=True, **position)
         return self._subscribed(channel, reply)
 
-    async def subscribe_all(self, channels: Sequence[str]) -> None:
-        """Call `subscribe` for each channel, without waiting for a reply in between."""
+    async def subscribe_all(self, channels: Sequence[str], limit: ReplyLimit) -> None:
+        """Call `subscribe` for each channel, without waiting for a reply in between.
+
+        Each reply is awaited within its own `limit`. The server handles one channel after the other, so a
+        limit for all would make a slow node refuse canary, while it admits clients with fewer channels.
+        """
         self._channels += tuple(channels)
         commands = [{"subscribe": {"channel": channel, "recoverable": True}} for channel in channels]
-        for channel, (reply, _) in zip(channels, await self._ask_together(*commands), strict=True):
+        for channel, (reply, _) in zip(
+            channels, await self._ask_together(*commands, limit=limit), strict=True
+        ):
             self._subscribed(channel, reply)
 
     def _subscribed(self, channel: str, reply: CommandReply) -> Subscribed:
@@ -165,7 +176,9 @@ class CentrifugoConnection(LiveSession):
         [reply] = await self._ask_together({command: words})
         return reply
 
-    async def _ask_together(self, *commands: dict[str, Any]) -> list[tuple[CommandReply, float]]:
+    async def _ask_together(
+        self, *commands: dict[str, Any], limit: ReplyLimit = nullcontext
+    ) -> list[tuple[CommandReply, float]]:
         """Send several commands in one frame, each as `{name: parameters}`.
 
         Return the replies as `ask` does.
@@ -173,17 +186,15 @@ class CentrifugoConnection(LiveSession):
         if not commands:
             return []
         numbers = [next(self._ids) for _ in commands]
-
-        def all_replies() -> list[tuple[CommandReply, float]] | None:
-            arrived = [reply for number in numbers if (reply := self._replies[number]) is not None]
-            return arrived if len(arrived) == len(numbers) else None
-
         self._replies |= dict.fromkeys(numbers)
         try:
             numbered = zip(numbers, commands, strict=True)
             lines = [msgspec.json.encode({"id": number, **command}) for number, command in numbered]
             self._websocket.post(b"\n".join(lines))
-            replies = await self._wait(all_replies)
+            replies = []
+            for number in numbers:
+                with limit():
+                    replies.append(await self._wait(partial(self._replies.get, number)))
         finally:
             for number in numbers:
                 del self._replies[number]

@@ -33,6 +33,7 @@ from canary.drivers.lookup_sessions import LookupSessions
 from canary.drivers.net.pinning import PIN
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, through_first
+from canary.drivers.websocket import logging_in
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId
 
 
@@ -75,9 +76,14 @@ class CentrifugoDriver(CentrifugoProbes):
 
     async def _try_rights(self, canary: Canary) -> None:
         async with self._open_session(canary) as session:
+            await self._subscribe(session, canary)
             with self._logins.attaching(canary.url):
-                await session.subscribe_all(self._shard.channels)
                 await session.try_history(self._shard.channels)
+
+    async def _subscribe(self, session: CentrifugoSession, canary: Canary) -> None:
+        channels = self._shard.channels if canary.member else ()
+        with self._logins.as_attach_errors(canary.url):
+            await session.subscribe_all(channels, partial(logging_in, canary.url))
 
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
         """Implement `canary.drivers.FurtherUsers`. Centrifugo has no accounts: a token is enough."""
@@ -102,8 +108,8 @@ class CentrifugoDriver(CentrifugoProbes):
         async with self._logins.connected(canary, make) as session:
             session.keeps_receipts = attaches
             if attaches:
-                with stage("subscribe"), self._logins.attaching(canary.url):
-                    await session.subscribe_all(self._shard.channels if canary.member else ())
+                with stage("subscribe"):
+                    await self._subscribe(session, canary)
                 self._sessions[canary.name, canary.url].append(session)
             try:
                 yield session

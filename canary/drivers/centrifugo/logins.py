@@ -107,9 +107,13 @@ class Logins:
     @contextmanager
     def attaching(self, url: str) -> Iterator[None]:
         """Limit a `with` block that sets up a session to 5 s, and convert its errors to AttachError."""
+        with self.as_attach_errors(url), logging_in(url):
+            yield
+
+    @contextmanager
+    def as_attach_errors(self, url: str) -> Iterator[None]:
         try:
-            with logging_in(url):
-                yield
+            yield
         except SessionEnded as error:
             if close_code(error.__cause__) == INVALID_TOKEN:
                 raise Unauthorized(f"{url} refused the token", _remedy(self._shard)) from error

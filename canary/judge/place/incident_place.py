@@ -30,7 +30,7 @@ from canary.judge.place.failing_paths import FailingPaths, joined_paths
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
 from canary.judge.record.rates import NEARLY_ALL
-from canary.judge.share.leading import TESTS_MIN, leading_row
+from canary.judge.share.leading import has_share, leading_row
 from canary.judge.share.sums import stated_rows
 from canary.judge.timeline.rollouts import SOON_S, WORKED_S
 
@@ -144,7 +144,7 @@ def _lost_nodes(incident: Incident, rows: Sequence[ResultRow], blamed: Sequence[
     row = leading_row(rows)
     if incident.has_stopped or row is None or row.activity is Activity.RECEIVE or not row.failed:
         return ()
-    if row.share >= NEARLY_ALL and row.tests >= TESTS_MIN:
+    if row.share >= NEARLY_ALL and has_share(row):
         return ()  # all calls fail, so the other nodes do too
     last_deploy_wall = incident.deploys[-1].wall if incident.deploys else 0.0
     lost: list[LostNode] = []

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from canary.events import ASPECTS, Conjunction, FailureRecord, Labels, Method, Pattern, Rate, Rule, Scope
 from canary.judge.place.certainty import with_basis
-from canary.judge.place.controls import STRAY_SHARE, ShownPlaces
+from canary.judge.place.controls import SAME_TIME_S, STRAY_SHARE, ShownPlaces
 from canary.judge.place.evident import CROSSING, nodes_in, refine_by_nodes
 from canary.judge.place.explain import explain
 from canary.judge.place.patterns import FittedPattern, PresentTrials, find_pattern
@@ -77,7 +77,7 @@ class Location(Struct, frozen=True, kw_only=True):
     rescoped_at: float = -inf
     """The due time of the newest failed trial when the rules of `scope` last changed."""
     switched_at: float = -inf
-    """When a route last began or stopped to fail."""
+    """When a route last began or stopped to fail, or when a node that works again last failed."""
     latest: Sequence[TrialRecord] = ()
     """The trials of each route from its last change to the last failure."""
     failed_now: Sequence[TrialRecord] = ()
@@ -214,7 +214,7 @@ def _with_places(
         present=present,
         past=_scope_of_past(past, before.past, cells) or present,
         located=_or_common_nodes(symptom, located, cells).scope,
-        switched_at=max(before.switched_at, steady.switched_at),
+        switched_at=max(before.switched_at, steady.switched_at, *(at + SAME_TIME_S for _, at in healed)),
         latest=steady.trials,
         failed_now=[trial for trial in trials if trial.shows(alarm)],
         shown=frozenset(places.shown),

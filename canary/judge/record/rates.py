@@ -5,7 +5,7 @@ last_change   since when the rate of a series of single tests has been steady
 stretches     the parts of a series of shares within which they differ only by chance
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from math import log, sqrt
@@ -58,27 +58,39 @@ STRETCH_CALLS_MIN = 6
 
 
 def last_stretch(calls: Sequence[Tried]) -> Sequence[Tried]:
-    """Return the calls since their failure rate last changed. They give both the share and the place.
+    """Return the calls since the failure rate last changed outside the nodes that always fail now.
 
-    The calls to a node that always fails (`_broken_node`) are left out of the search for the change. A load
-    balancer may select that node several times in a row by chance, which would look like a higher rate.
+    A load balancer may select such nodes several times in a row by chance, which would look like a change.
     """
-    broken = _broken_node(calls)
-    elsewhere = [call for call in calls if call.node != broken]
+    broken = _broken_nodes(calls)
+    elsewhere = [call for call in calls if call.node not in broken]
     first, _ = last_change([bool(call.error) for call in elsewhere])
-    if not first:
-        return calls
-    latest = calls[calls.index(elsewhere[first]) :]
-    return latest if len(latest) >= STRETCH_CALLS_MIN else calls
+    return _from(calls.index(elsewhere[first]), calls) if first else calls
 
 
-def _broken_node(calls: Sequence[Tried]) -> str | None:
-    """Return the node of the first failed call, if it is known and no call has worked there."""
-    failed_nodes = [call.node for call in calls if call.error]
-    working_nodes = {call.node for call in calls if not call.error}
-    if not failed_nodes or failed_nodes[0] == UNKNOWN or failed_nodes[0] in working_nodes:
-        return None
-    return failed_nodes[0]
+def since_last_broken_node(calls: Sequence[Tried]) -> Sequence[Tried]:
+    """Return the calls since a further node began to fail always, which has raised their share."""
+    begins = _broken_nodes(calls).values()
+    return _from(max(begins), calls) if len(begins) > 1 else calls
+
+
+def _from(position: int, calls: Sequence[Tried]) -> Sequence[Tried]:
+    return calls[position:] if len(calls) - position >= STRETCH_CALLS_MIN else calls
+
+
+def _broken_nodes(calls: Sequence[Tried]) -> dict[str, int]:
+    """Return the named nodes at which all calls fail, each with the position of the first such call."""
+    by_node = defaultdict[str, list[int]](list)
+    for position, call in enumerate(calls):
+        if call.node != UNKNOWN:
+            by_node[call.node].append(position)
+    broken = {}
+    for node, positions in by_node.items():
+        failed = [bool(calls[position].error) for position in positions]
+        first, _ = last_change(failed)
+        if all(failed[first:]):
+            broken[node] = positions[first]
+    return broken
 
 
 def last_change(failed: Sequence[bool]) -> tuple[int, float]:

@@ -5,7 +5,7 @@ irregular, so their plain share would mislead. `call_tests` selects among those 
 
 | the shard has    | its row has no alarm                    | its row has an alarm                          |
 | ---------------- | --------------------------------------- | --------------------------------------------- |
-| a load balancer  | the calls of the last `RECENT_S`        | all calls                                     |
+| a load balancer  | the calls of the last `RECENT_S`        | all calls up to the last failed one           |
 | named addresses  | for each canary, its latest call        | the same, or a call that failed just before   |
 
 Behind a load balancer, `_samples` narrows them further. The row "connect" may instead count the canaries that
@@ -13,12 +13,14 @@ have lost their sessions (`session_tests`).
 """
 
 from collections.abc import Sequence
+from math import inf
+from operator import attrgetter
 
-from canary.events import UNKNOWN, Kind, LostNode, Tried
+from canary.events import UNKNOWN, Aspect, Kind, LostNode, Tried
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
-from canary.judge.record.history import is_rate_limited
-from canary.judge.record.rates import last_stretch
+from canary.judge.record.history import TrialHistory, is_rate_limited
+from canary.judge.record.rates import last_stretch, since_last_broken_node
 from canary.judge.share.rows import Result
 from canary.judge.timeline import Timeline, restarts
 
@@ -54,10 +56,20 @@ def call_tests(
         counted: Sequence[Tried] = calls[-1:]
     elif shard in timeline.balanced:
         from_at = since_at if has_alarm else recent_at
-        counted = _samples([call for call in calls if call.at >= from_at])
+        samples = sorted((call for call in calls if call.at >= from_at), key=attrgetter("began_at"))
+        counted = _samples(_until_last_failure(samples) if has_alarm else samples)
     else:
         counted = _one_per_canary([call for call in calls if call.at >= since_at], has_alarm)
     return [call_result(call, _node_of(call, timeline, shard)) for call in counted]
+
+
+def _until_last_failure(calls: Sequence[Tried]) -> Sequence[Tried]:
+    """Leave out the calls that began after the last failed one, if there is one.
+
+    Only their successes are known yet, because a timeout takes longer. They may also follow the repair.
+    """
+    failed = [number for number, call in enumerate(calls) if call.error]
+    return calls[: failed[-1] + 1] if failed else calls
 
 
 def _samples(calls: Sequence[Tried]) -> Sequence[Tried]:
@@ -70,7 +82,7 @@ def _samples(calls: Sequence[Tried]) -> Sequence[Tried]:
     failing_oracles = {call.oracle for call in calls if call.error}
     if failing_oracles:
         calls = [call for call in calls if call.oracle in failing_oracles]
-    return last_stretch(calls)
+    return since_last_broken_node(last_stretch(calls))
 
 
 def _one_per_canary(calls: Sequence[Tried], has_alarm: bool) -> list[Tried]:
@@ -110,16 +122,32 @@ def session_tests(
     return results
 
 
-def suspect_nodes(lost: Sequence[LostNode], calls: Sequence[Tried], since_at: float) -> tuple[LostNode, ...]:
+def suspect_nodes(
+    lost: Sequence[LostNode], history: TrialHistory, timeline: Timeline, shard: str, since_at: float
+) -> tuple[LostNode, ...]:
     """Return those of the `lost` nodes that may explain the failed attempts to connect since `since_at`.
 
     A node is lost if its sessions broke, and no canary has reached it since. If each failed attempt names the
-    node that has answered it, only these nodes are suspects. Otherwise all lost nodes are.
+    node that has answered it, only these nodes are suspects. Otherwise all lost nodes are, unless a new node
+    has appeared since: that may have replaced them, and be the faulty one.
     """
-    answering = {answering_node(call, ()) for call in calls if call.error and call.at >= since_at}
-    if not answering or UNKNOWN in answering:
-        return tuple(lost)
-    return tuple(node for node in lost if node.name in answering)
+    attempts = history.calls[shard, Aspect.CONNECT]
+    answering = {answering_node(call, ()) for call in attempts if call.error and call.at >= since_at}
+    if answering and UNKNOWN not in answering:
+        return tuple(node for node in lost if node.name in answering)
+    if not lost:
+        return ()
+    first_seen_at: dict[str, float] = {}
+    calls = [
+        (call.at, call.node) for call in (*attempts, *history.calls[shard, Aspect.READ]) if not call.error
+    ]
+    placements = timeline.placements[shard].oldest_first
+    seats = [(placement.from_at, node) for placement in placements for node in placement.node_of.values()]
+    for at, name in sorted([*calls, *seats]):
+        if name != UNKNOWN:
+            first_seen_at.setdefault(name, at)
+    newest_wall = max(first_seen_at.values(), default=-inf) + timeline.wall_offset_s
+    return tuple(node for node in lost if node.wall > newest_wall)
 
 
 def _node_of(call: Tried, timeline: Timeline, shard: str) -> str:

@@ -13,6 +13,9 @@ from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
 TESTS_MIN = 5
 """A row with fewer tests is uncertain, unless it has the incident's alarm. See `RowHarm.is_certain`."""
 
+SAMPLES_MIN = 20
+"""Fewer tests give no share if chance has chosen their nodes."""
+
 ALARM_LEAD = 0.1
 """A row without an alarm needs a share that is so much larger to lead. One faulty node fails the same share
 of several rows, and chance would change the headline from one alert to the next."""
@@ -80,7 +83,18 @@ def is_sample(row: ResultRow) -> bool:
 
     That is so for new sessions and reads behind a load balancer, whose rows have no `node_pairs`.
     """
-    return row.kind in (Kind.UNCONNECTABLE, Kind.UNREADABLE) and not row.node_pairs
+    is_slow_call = row.state is RowState.SLOW and row.activity in (Activity.CONNECT, Activity.HISTORY)
+    return (is_slow_call or row.kind in (Kind.UNCONNECTABLE, Kind.UNREADABLE)) and not row.node_pairs
+
+
+def has_share(row: ResultRow, has_vacant_nodes: bool = False) -> bool:
+    """Return True if the share of a row stands for all users. Otherwise only its counts may be stated.
+
+    `has_vacant_nodes` is True if a node may have no canary, so that the others weigh too much.
+    """
+    if row.tests >= SAMPLES_MIN:
+        return True
+    return row.tests > 0 and not is_sample(row) and (row.share == 1 or not has_vacant_nodes)
 
 
 def harm_of(row: ResultRow) -> RowHarm:

@@ -20,7 +20,19 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Activity, Aspect, Kind, Rate, ResultRow, RowAlarm, RowState, ShardResults
+from canary.events import (
+    UNKNOWN,
+    Activity,
+    Aspect,
+    Kind,
+    LostNode,
+    Rate,
+    ResultRow,
+    RowAlarm,
+    RowState,
+    ShardResults,
+)
+from canary.judge.ledger.reached import is_no_chance
 from canary.judge.record.rates import CHANGED, contrast
 from canary.judge.share.calls import call_result, call_tests, session_tests, suspect_nodes
 from canary.judge.share.leading import (
@@ -34,9 +46,11 @@ from canary.judge.share.reading import FAR_ABOVE, Reading
 from canary.judge.share.rows import (
     ACTIVITIES,
     NODE_PAIRS_MAX,
+    Alarms,
     Result,
     count_affected,
     median_s,
+    path_rates,
     row_of,
     send_share,
 )
@@ -59,20 +73,46 @@ NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
 
 def shard_results(reading: Reading, before: ShardResults, has_history: bool) -> ShardResults:
     """Return the next results of the shard. With `has_history`, they have a row for that."""
-    recent = _recent_rows(reading, before.recent, has_history)
     timeline, shard, since_at = reading.timeline, reading.shard, reading.since_at
-    lost = absences.lost_nodes(timeline, shard, since_at - LOST_BEFORE_S, since_at + LOST_AFTER_S)
-    suspects = suspect_nodes(lost, reading.tests.history.calls[shard, Aspect.CONNECT], since_at)
-    worst = worst_rows(recent, before.worst)
+    lost = _lost_nodes(reading)
+    suspects = suspect_nodes(lost, reading.tests.history, timeline, shard, since_at)
+    lost_at = max((node.wall - reading.offset_s for node in suspects), default=-inf)
+    recent = _recent_rows(reading, before.recent, has_history, lost_at)
+    worst = worst_rows(recent, [row for row in before.worst if not _has_moved_out(row, reading)])
     connected = timeline.connected_nodes(shard)
     return ShardResults(shard, tuple(recent), worst, suspects, tuple(connected))
 
 
-def _recent_rows(reading: Reading, before: Sequence[ResultRow], has_history: bool) -> list[ResultRow]:
-    """Return the present rows, in the order of an alert."""
+def _has_moved_out(row: ResultRow, reading: Reading) -> bool:
+    """Return True if the failures of an earlier row have turned out to be those of another incident."""
+    kind = Kind.LATE if row.state is RowState.SLOW else row.kind
+    alarms = Alarms(reading.alarms.own | reading.failure.kinds, reading.alarms.other)
+    was_counted_here = row.hurts and row.alarm is not RowAlarm.OTHER
+    return was_counted_here and kind is not None and alarms.of(kind) is RowAlarm.OTHER
+
+
+def _lost_nodes(reading: Reading) -> list[LostNode]:
+    """Return the nodes that were lost at the onset, and later ones that chance would have reached again."""
+    timeline, since_at = reading.timeline, reading.since_at
+    attempts = reading.tests.history.calls[reading.shard, Aspect.CONNECT]
+    lost = absences.lost_nodes(timeline, reading.shard, since_at - LOST_BEFORE_S, reading.now)
+    nodes = len(lost) + len(timeline.connected_nodes(reading.shard))
+
+    def counts(node: LostNode) -> bool:
+        lost_at = node.wall - reading.offset_s
+        attempts_since = sum(call.began_at > lost_at for call in attempts)
+        return lost_at <= since_at + LOST_AFTER_S or is_no_chance(nodes, attempts_since)
+
+    return list(filter(counts, lost))
+
+
+def _recent_rows(
+    reading: Reading, before: Sequence[ResultRow], has_history: bool, lost_at: float
+) -> list[ResultRow]:
+    """Return the present rows, in the order of an alert. `lost_at` is when the last node was lost."""
     earlier = {row.activity: row for row in before}
     rows = [
-        _connect_row(reading, earlier.get(Activity.CONNECT)),
+        _connect_row(reading, earlier.get(Activity.CONNECT), lost_at),
         _heartbeat_row(reading, Activity.SEND, earlier.get(Activity.SEND)),
         _heartbeat_row(reading, Activity.RECEIVE, earlier.get(Activity.RECEIVE)),
     ]
@@ -98,7 +138,7 @@ def _untested(row: ResultRow) -> ResultRow:
 # --- connect and history ---
 
 
-def _connect_row(reading: Reading, before: ResultRow | None) -> ResultRow:
+def _connect_row(reading: Reading, before: ResultRow | None, lost_at: float) -> ResultRow:
     """Return the share of the canaries that have lost their sessions, or else of the failed attempts."""
     has_session_alarm = Kind.DETACHED in reading.alarmed_kinds
     from_at = max(reading.since_at - reading.round_s, reading.now - DROPS_COUNT_S)
@@ -108,12 +148,14 @@ def _connect_row(reading: Reading, before: ResultRow | None) -> ResultRow:
     is_alarm_only_for_attempts = Kind.UNCONNECTABLE in reading.alarms.own and not has_session_alarm
     if count_affected(sessions) and not is_alarm_only_for_attempts:
         return _row_of_clients(reading, Activity.CONNECT, Window(sessions, from_at, reading.now))
-    return _call_row(reading, Activity.CONNECT, Aspect.CONNECT, before)
+    return _call_row(reading, Activity.CONNECT, Aspect.CONNECT, before, lost_at)
 
 
-def _call_row(reading: Reading, activity: Activity, aspect: Aspect, before: ResultRow | None) -> ResultRow:
+def _call_row(
+    reading: Reading, activity: Activity, aspect: Aspect, before: ResultRow | None, changed_at: float = -inf
+) -> ResultRow:
     calls = reading.tests.history.calls[reading.shard, aspect]
-    since_at = reading.since_at - reading.round_s
+    since_at = max(reading.since_at - reading.round_s, changed_at)
     results = call_tests(
         calls, reading.timeline, reading.shard, since_at, reading.has_alarm(activity), reading.now
     )
@@ -149,9 +191,11 @@ def _row_of_clients(reading: Reading, activity: Activity, window: Window) -> Res
     """Return a row of calls or sessions. Each uses one node, which `node_pairs` lists as both ends."""
     row = reading.dated(row_of(activity, window.results, reading.alarms), window)
     # Calls behind a load balancer are too few to show each failing node.
-    if row.state is not RowState.FAILING or reading.shard in reading.timeline.balanced:
+    if not row.hurts or reading.shard in reading.timeline.balanced:
         return replace(row, node_pairs=())
-    nodes = sorted({result.sender_node for result in window.results if result.failed} - {UNKNOWN})
+    nodes = sorted(
+        {node for (node, _), rate in path_rates(row, window.results).items() if rate.missed} - {UNKNOWN}
+    )
     return replace(row, node_pairs=tuple((node, node) for node in nodes[:NODE_PAIRS_MAX]))
 
 
@@ -210,9 +254,8 @@ def worst_rows(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tupl
     messages were missing, and now 20 % are. If 15 % of the sends now fail without an alarm, the row for send
     stays as it was at 90 %. With this incident's alarm for sends, the worse of the two would count.
     """
-    earlier = _without_failures_of_other_incidents(before, recent)
-    worst = {row.activity: row for row in earlier}
-    for row in _contenders_for_worst(recent, earlier):
+    worst = {row.activity: row for row in before}
+    for row in _contenders_for_worst(recent, before):
         worst[row.activity] = _worse_of(row, worst.get(row.activity))
     peak = leading_row(worst.values())
     for row in recent:
@@ -243,19 +286,6 @@ def _fills_gap(row: ResultRow, known: ResultRow | None, peak: ResultRow | None) 
         return True
     is_after_peak = peak is not None and row.from_wall > peak.until_wall  # it shows nothing about that time
     return known.state is RowState.UNTESTED and not is_after_peak
-
-
-def _without_failures_of_other_incidents(
-    before: Sequence[ResultRow], recent: Sequence[ResultRow]
-) -> list[ResultRow]:
-    """Leave out an earlier failure without an alarm if another incident now has the alarm for its row."""
-    foreign = {row.activity for row in recent if row.alarm is RowAlarm.OTHER}
-    kept = []
-    for row in before:
-        is_foreign_failure = row.activity in foreign and row.hurts and row.alarm is RowAlarm.NONE
-        if not is_foreign_failure:
-            kept.append(row)
-    return kept
 
 
 def _worse_of(row: ResultRow, known: ResultRow | None) -> ResultRow:

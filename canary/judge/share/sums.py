@@ -17,6 +17,7 @@ from canary.events import (
     ShardResults,
 )
 from canary.judge.place.evident import Path
+from canary.judge.share.leading import is_sample
 from canary.judge.share.rows import NODE_PAIRS_MAX, kinds_in_order, row_priority
 
 
@@ -25,6 +26,12 @@ def stated_rows(failure: FailureRecord) -> tuple[ResultRow, ...]:
     if failure.has_stopped:
         return summed(results.worst for results in failure.measured)
     return summed(results.recent for results in failure.measured)
+
+
+def has_vacant_nodes(failure: FailureRecord) -> bool:
+    """Return True if a known node has no canary, or if new connections fail behind a load balancer."""
+    is_refused = any(row.kind is Kind.UNCONNECTABLE and is_sample(row) for row in stated_rows(failure))
+    return failure.vacant_nodes.missed > 0 or is_refused
 
 
 def summed(lists: Iterable[Sequence[ResultRow]]) -> tuple[ResultRow, ...]:

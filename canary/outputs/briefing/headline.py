@@ -120,7 +120,7 @@ def _symptom(incident: Incident) -> str:
             fails = with_code(in_tense("the way in [fails|failed]", is_over), row.code if row else None)
             return fails + in_tense(", and the nodes [work|worked]", is_over)
         case FailingDelivery():
-            return rows_symptom(result_rows(incident), incident.kind, is_over)
+            return rows_symptom(result_rows(incident), incident.kind, is_over, incident)
         case FailingFunction():
             return with_share(functions_symptom(incident), _function_share(incident), is_peak=False)
         case FailingUsers():

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 
 from canary.events import Activity, ErrorCode, FailingDelivery, Incident, Kind, ResultRow, RowAlarm, RowState
 from canary.functions import TEXT
-from canary.judge.share.leading import leading_row
+from canary.judge.share.leading import has_share, leading_row
 from canary.judge.share.rows import NOT_IN_TIME, counted_kinds
+from canary.judge.share.sums import has_vacant_nodes
 from canary.outputs.briefing.figures import result_rows
 from canary.outputs.briefing.functions import function_symptom
 from canary.outputs.briefing.rows import is_given_up, late_text, slow_text
@@ -33,20 +34,27 @@ def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str
     return in_tense(f"{WORDINGS[kind].noun} {WORDINGS[kind].suffers}", is_over)
 
 
-def rows_symptom(rows: Sequence[ResultRow], kind: Kind, is_over: bool = False) -> str:
+def rows_symptom(
+    rows: Sequence[ResultRow], kind: Kind, is_over: bool = False, incident: Incident | None = None
+) -> str:
     """Return the leading row as a clause, such as `33% of new connections fail (HTTP 502)`.
 
-    `kind` is that of the alarm, which is described if no row fails.
+    `kind` is that of the alarm, which is described if no row fails. A spot check has no `incident`.
     """
+
+    def is_share_known(row: ResultRow) -> bool:
+        return incident is None or has_share(row, has_vacant_nodes(incident))
+
     row = leading_row(rows)
     if row is None:
         return symptom_text(kind, is_over)
     if row.state is RowState.SLOW:
         clause = in_tense(f"{_SLOW_NOUNS[row.activity]} {ARE_SLOW}", is_over)
-        clause = with_share(clause, row.share, is_peak=is_over and not row.is_steady)
+        if is_share_known(row):
+            clause = with_share(clause, row.share, is_peak=is_over and not row.is_steady)
         return joined(": ", clause, slow_text(row))
     clause = in_tense(_failure_words(row), is_over)
-    if counted := _counted_row(row, rows):
+    if (counted := _counted_row(row, rows)) and is_share_known(counted):
         clause = with_share(clause, _failed_share(counted), is_peak=is_over and not counted.is_steady)
     if not is_given_up(row):
         clause = with_code(clause, row.code)
@@ -117,13 +125,13 @@ def further_failures_text(incident: Incident) -> str:
     clauses = []
     for kind in (incident.kind, *incident.also):
         if kind not in (kind_in_headline, Kind.UNMEASURED):
-            clauses.append(_past_symptom(kind, rows_by_kind.get(kind)))
+            clauses.append(_past_symptom(kind, rows_by_kind.get(kind), incident))
     return f"Also: {'; '.join(clauses)}." if clauses else ""
 
 
-def _past_symptom(kind: Kind, row: ResultRow | None) -> str:
+def _past_symptom(kind: Kind, row: ResultRow | None, incident: Incident) -> str:
     if row:
-        return rows_symptom([row], kind, is_over=True)
+        return rows_symptom([row], kind, is_over=True, incident=incident)
     if kind is Kind.LATE:  # slow and late messages raise the same alarm, and only a row shows which they were
         return "messages were slow or late"
     return symptom_text(kind, is_over=True)

@@ -1,7 +1,7 @@
 """The Centrifugo driver against a server whose answers the test chooses."""
 
 import errno
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 
 import jwt
@@ -447,6 +447,24 @@ async def test_prepare_reports_a_namespace_without_recovery(driver, server, cana
     server.results["subscribe"] = {}
     with pytest.raises(Unauthorized, match=r"no recovery .*`force_recovery`"):
         await driver.prepare([canary])
+
+
+@pytest.mark.parametrize(("pause_s", "attaches"), [(4.0, True), (6.0, False)])
+async def test_each_subscription_has_its_own_five_seconds(odd, server, shard, canary, pause_s, attaches):
+    server.results["subscribe"] = None
+    many = replace(shard, driver=CAPABILITIES, options={}, channel_count=3)
+
+    async def answer_slowly():
+        for number in range(3):
+            await trio.sleep(pause_s)
+            command = [one for one in server.commands if "subscribe" in one][number]
+            await server.say({"id": command["id"], "subscribe": RESULTS["subscribe"]})
+
+    async with open_driver(many, FLEET, 1.0, odd) as driver, trio.open_nursery() as nursery:
+        nursery.start_soon(answer_slowly)
+        with nullcontext() if attaches else pytest.raises(AttachError, match="within 5 s"):
+            await open_and_close(driver.attach(canary))
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_failed_subscription_is_an_attach_error(driver, server, canary):

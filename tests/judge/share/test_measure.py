@@ -230,7 +230,7 @@ def test_failed_reads_name_a_known_node_if_reads_work_at_another(failing, workin
     assert (node and node.name) == named
 
 
-@pytest.mark.parametrize(("failing", "counts"), [(["n1"] * 9, (29, 69)), (["n2", "n3", "n1"] * 3, (9, 9))])
+@pytest.mark.parametrize(("failing", "counts"), [(["n1"] * 9, (29, 69)), (["n2", "n3", "n1"] * 3, (8, 8))])
 def test_failed_reads_in_a_row_are_a_growth_only_if_further_nodes_fail(failing, counts):
     rig = Rig(Kind.UNREADABLE, is_balanced=True)
     for second, node in enumerate([*NODES * 20, *failing], 1):
@@ -245,6 +245,41 @@ def test_a_lost_node_is_not_blamed_for_the_refusals_of_another(answering, lost):
     rig.timeline.observe(Detached("n2", 1.0, "closed"))
     rig.call("n1", 5, "HTTP 503", Aspect.CONNECT, node=answering, code=http_code(503))
     assert [one.name for one in rig.measure(6).failure.measured[0].lost_nodes] == lost
+
+
+def test_a_lost_node_is_not_blamed_once_a_new_one_has_appeared():
+    rig = Rig(Kind.UNCONNECTABLE, is_balanced=True)
+    rig.timeline.observe(Detached("n2", 1.0, "closed"))
+    rig.call("n1", 3, node="n4")
+    rig.call("n1", 9, "no answer", Aspect.CONNECT)
+    assert rig.measure(10).failure.measured[0].lost_nodes == ()
+
+
+def test_a_node_that_is_lost_later_counts_once_chance_would_have_reached_it_again():
+    rig = Rig(Kind.UNCONNECTABLE, is_balanced=True)
+    rig.timeline.observe(Detached("n2", 60.0, "closed"))
+    lost = []
+    for second in range(61, 80):
+        rig.call("n1", second, "no answer" * (second % 2), Aspect.CONNECT)
+        lost.append([node.name for node in rig.measure(second).failure.measured[0].lost_nodes])
+    assert (lost[3], lost[-1]) == ([], ["n2"])
+
+
+def test_quick_successes_do_not_count_before_the_timeouts_that_began_with_them():
+    rig = Rig(Kind.UNCONNECTABLE, is_balanced=True)
+    attempts = [(at + 5, "no answer", 5.0) if at % 2 else (at + 0.1, "", 0.1) for at in range(30)]
+    for at, error, took_s in sorted(attempts):
+        if at <= 20:
+            rig.call("n1", at, error, Aspect.CONNECT, took_s)
+    assert rig.measure(20).row(Activity.CONNECT).share == 1 / 2
+
+
+def test_a_second_node_that_fails_raises_the_share_of_reads_at_once():
+    rig = Rig(Kind.UNREADABLE, is_balanced=True)
+    for second, node in enumerate([*NODES * 20, *("n4", "n1", "n3") * 4], 1):
+        rig.call("n1", second, "HTTP 500" * (node in ("n1", "n4")), node=node)
+    row = rig.measure(73).row(Activity.HISTORY)
+    assert (row.failed, row.tests) == (8, 11)
 
 
 def test_a_client_counts_once_in_a_round_and_as_failed_if_one_of_its_calls_has():

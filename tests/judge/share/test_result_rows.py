@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
-from canary.judge.share.leading import leading_row
+from canary.judge.share.leading import has_share, leading_row
 from canary.judge.share.present_rows import row_of_alarm, worst_rows
 from canary.judge.share.rows import ACTIVITIES, Alarms, Result, row_of
 from canary.judge.share.sums import summed
@@ -66,6 +66,28 @@ def test_one_lost_message_does_not_turn_a_slowdown_into_a_loss():
     results[7] = results[7]._replace(failed=Kind.UNDELIVERED)
     row = row_of(Activity.RECEIVE, results, Alarms({Kind.LATE}))
     assert (row.state, row.failed, row.node) == (RowState.SLOW, 1, None)
+
+
+def test_the_slow_share_counts_only_the_messages_that_arrived():
+    def fate(sender, receiver):
+        return {"failed": Kind.UNDELIVERED} if receiver == "n3" else {"is_slow": sender == "n1"}
+
+    row = row_of(Activity.RECEIVE, deliveries(6, fate), Alarms({Kind.LATE}, {Kind.UNDELIVERED}))
+    assert (row.state, row.share) == (RowState.SLOW, 1 / 3)
+
+
+@pytest.mark.parametrize(
+    ("row", "is_vacant", "is_known"),
+    [
+        (failing(Kind.UNCONNECTABLE, 6, 6), False, False),
+        (failing(Kind.UNCONNECTABLE, 7, 20), False, True),
+        (failing(Kind.UNDELIVERED, 2, 9), False, True),
+        (failing(Kind.UNDELIVERED, 4, 8), True, False),
+        (failing(Kind.UNDELIVERED, 8, 8), True, True),
+    ],
+)
+def test_a_few_tests_give_no_share_if_chance_has_chosen_their_nodes(row, is_vacant, is_known):
+    assert has_share(row, is_vacant) is is_known
 
 
 def test_no_node_is_named_if_two_share_all_failures():
