@@ -32,12 +32,13 @@ from canary.drivers import (
 )
 from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.front_door import Challenged, challenge_in, reject_cached
+from canary.drivers.http2_check import Http2Fails
 from canary.drivers.lenient_json import read_json
 from canary.drivers.net.http_connection import PORTS
 from canary.drivers.net.identity import IDENTITY
 from canary.drivers.net.reuse import FOREIGN, REPEATABLE, RESERVES, DialledTransport
 from canary.drivers.net.tracing import is_recording, record_answer, stage, trace_headers
-from canary.drivers.network import AGENT, Network, no_answer, redirect_text
+from canary.drivers.network import AGENT, Network, no_answer, note_call, redirect_text
 from canary.drivers.node_names import observe_cookies
 from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text
@@ -261,7 +262,7 @@ class Calls:
         url, method = request.url, request.method
         with stage(method, url.host, url.port or PORTS.get(url.scheme, 0), method) as reached:
             response = await self._transfer(canary, request)
-            reached.note(response)
+            reached.status = response.status_code
             if not request.extensions.get(FOREIGN):
                 record_answer(response.status_code, response.headers, response.content)
             return response
@@ -271,6 +272,15 @@ class Calls:
             for name, value in trace_headers().items():
                 if name not in request.headers:
                     request.headers[name] = value
+        try:
+            response = await self._read_answer(canary, request)
+        except (httpx.RequestError, trio.TooSlowError) as error:
+            note_call(self._network, request, error)
+            raise
+        note_call(self._network, request, response)
+        return response
+
+    async def _read_answer(self, canary: Canary, request: httpx.Request) -> httpx.Response:
         try:
             with trio.move_on_after(call_limit_s()):
                 response = await self._transport(canary).handle_async_request(request)
@@ -332,7 +342,7 @@ def _send_error(error: httpx.RequestError, url: str) -> DriverError:
     # was not read.
     if isinstance(error, NOT_CONNECTED) or client_rejection(error):
         return own_fault(error) or SendRefused(f"no connection to {url}: {error_text(error)}")
-    if isinstance(error, httpx.RemoteProtocolError):
+    if isinstance(error, httpx.RemoteProtocolError | Http2Fails):
         return SendUnanswered(f"no usable answer from {url}: {error_text(error)}")
     return SendUnanswered(f"the connection broke before an answer came: {error_text(error)}")
 

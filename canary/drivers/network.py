@@ -27,6 +27,7 @@ from canary.config.proxies import FROM_ENVIRONMENT, Proxy, UnusableProxy, parse_
 from canary.config.table import is_url
 from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.codes import BROKEN_OFF, TIMEOUT
+from canary.drivers.http2_check import Http2Check
 from canary.drivers.net import resolver
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.identity import IDENTITY
@@ -123,6 +124,7 @@ class Sockets:
         files = (shard.ca_file, shard.certificate_file, shard.key_file) if shard is not None else ()
         self._tls = tls or SystemTls(*files)
         self._idle_timeouts = IdleTimeouts()
+        self.http2_check = Http2Check(self.dial, self._tls, lambda: {"User-Agent": AGENT, **self.headers})
         self.dates = ServerDates()
         """The `Date` of each chat server, also of those that `for_shard` leads to."""
         self.paths: dict[str, PathMeter] = {}
@@ -248,6 +250,12 @@ def require_source_addresses(shard: Shard) -> None:
 def headers_of(network: Network) -> Mapping[str, str]:
     """Return the configured HTTP headers for a websocket handshake."""
     return getattr(network, "headers", {})
+
+
+def note_call(network: Network, request: httpx.Request, result: httpx.Response | Exception) -> None:
+    """Pass the result of a call to `Http2Check.note`, which may raise, if the network is the real one."""
+    if isinstance(network, Sockets):
+        network.http2_check.note(request, result)
 
 
 async def addresses_of(network: Network, host: str, ip_version: int = 0) -> tuple[str, ...]:

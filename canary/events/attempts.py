@@ -3,7 +3,7 @@
 An example is an attempt to connect.
 """
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from canary.events.heartbeats import CanaryName, HeartbeatId, Word
 
@@ -43,6 +43,8 @@ class Stage(Struct, frozen=True, gc=False):
     method: str = ""
     status: int = 0
     """Of the HTTP answer, or 0."""
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was an HTTP request."""
 
 
 class Attempted(Struct, frozen=True, gc=False):

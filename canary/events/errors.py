@@ -1,6 +1,6 @@
 """The classes of errors. A driver sets them, so that no other code reads the text of an error."""
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from canary.events.heartbeats import Word
 
@@ -39,3 +39,5 @@ class ErrorCode(Struct, frozen=True, gc=False):
 
     error_class: ErrorClass
     status: int = 0
+    only_http2: bool | UnsetType = UNSET
+    """True if the request used HTTP/2, and its address works over HTTP/1.1."""

@@ -122,6 +122,8 @@ class Acked(Struct, frozen=True, gc=False):
     """A warning that came with the answer, for people, such as that a rate limit is nearly used up."""
     message_id: str | UnsetType = UNSET
     """The id that the chat gave the message, if it is not the heartbeat's."""
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was an HTTP request."""
 
 
 class Refused(Struct, frozen=True, gc=False):
@@ -144,6 +146,8 @@ class Refused(Struct, frozen=True, gc=False):
     """The node whose answer has failed, if the chat names it."""
     build: str = UNKNOWN
     """The same for its build."""
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was an HTTP request."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -165,6 +169,8 @@ class Unanswered(Struct, frozen=True, gc=False):
     """The node whose answer has failed, if the chat names it."""
     build: str = UNKNOWN
     """The same for its build."""
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was an HTTP request."""
 
 
 class Attached(Struct, frozen=True, gc=False):
@@ -294,6 +300,8 @@ class Looked(Struct, frozen=True, gc=False):
 
     A request for several heartbeats names that of the first.
     """
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was an HTTP request."""
 
 
 class Tried(Struct, frozen=True, gc=False):

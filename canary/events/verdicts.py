@@ -361,6 +361,8 @@ class Closed(Struct, frozen=True, gc=False):
     """True if it is the healthy one in `Incident.compared`. Only the journal has this field."""
     reported_wall: float | UnsetType = UNSET
     """The `reported_wall` of `FailedElsewhere`. Only the journal has this field."""
+    http_version: str | UnsetType = UNSET
+    """`1.1` or `2` if it was sent by an HTTP request."""
 
 
 class FailedElsewhere(Struct, frozen=True, gc=False):

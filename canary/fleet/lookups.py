@@ -88,10 +88,10 @@ class _AuditSpan(NamedTuple):
     def traceparent(self) -> str:
         return f"00-{self.heartbeat.trace_id}-{self.id}-01"
 
-    def mark(self, look: Looked) -> Looked:
+    def mark(self, look: Looked, tracing: Tracing) -> Looked:
         """Return a result with the id of this span, if it is the result for the span's heartbeat."""
         if look.heartbeat == self.heartbeat.id and look.oracle is self.oracle:
-            return structs.replace(look, span_id=self.id)
+            return structs.replace(look, span_id=self.id, http_version=tracing.http_version)
         return look
 
 
@@ -151,9 +151,10 @@ class ShardLookups:
         watch = Stopwatch(excludes_login=True)
         node = None
         span = _AuditSpan.of(batch[0].heartbeat, Oracle.STORED, asker)
+        tracing = Tracing(span.traceparent)
         try:
             if self._quick is not None:
-                with trio.move_on_after(CONFIRM_S), Tracing(span.traceparent), watch:
+                with trio.move_on_after(CONFIRM_S), tracing, watch:
                     node = await self._quick.has_all(
                         self._members[asker.name].user, [request.heartbeat for request in batch]
                     )
@@ -167,7 +168,7 @@ class ShardLookups:
         for request in batch:
             for oracle in Oracle:
                 look = Looked(request.heartbeat.id, oracle, True, began_at, at, node, asker.name)
-                await self._tell(span.mark(look))
+                await self._tell(span.mark(look, tracing))
         await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=Oracle.STORED, node=node))
         return True
 
@@ -193,7 +194,7 @@ class ShardLookups:
         self._answered_oracles.add(oracle)
         self._has_found_all = all(answer.found for answer in answers)
         for answer in answers:
-            await self._tell(span.mark(answer))
+            await self._tell(span.mark(answer, attempt))
         # This read has succeeded only thanks to the longer timeout. Its answers are valid, but the read
         # counts as failed, as it would have with the usual timeout.
         if is_failing and at > began_at + CALL_S:

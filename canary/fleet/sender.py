@@ -467,8 +467,9 @@ class Sender:
         heartbeat = send.heartbeat
         guest = send.guest
         result: Accepted | DriverError
+        tracing = Tracing(heartbeat.traceparent)
         try:
-            with Tracing(heartbeat.traceparent):
+            with tracing:
                 result = await self._driver.send(guest.user if guest else self.user, send.message)
         except* Exception as errors:  # noqa: BLE001 - a bug in one send must not end the agent
             result = self._bugs.driver_error(errors, f"sending as canary {self._canary.name}")
@@ -477,6 +478,8 @@ class Sender:
         else:
             guest.result = result
             answer = _guest_answer(heartbeat, result)
+        if tracing.http_version:
+            answer = structs.replace(answer, http_version=tracing.http_version)
         self._record_answer(heartbeat, answer, send.planned_history)
         if isinstance(result, OwnFault):
             # If this machine is at fault, `_admit` reports `Stalled`. That excuses the heartbeat, so no

@@ -123,7 +123,15 @@ class CompactRows:
     def _form(self, record: Completed) -> _Form:
         sender, labels = record.heartbeat.sender, record.arrivals.labels
         routes, shard = record.arrivals.routes, record.heartbeat.shard
-        fixed = routes, shard, record.node, record.build, record.remote, record.round_trip_s
+        fixed = (
+            routes,
+            shard,
+            record.node,
+            record.build,
+            record.remote,
+            record.round_trip_s,
+            record.http_version,
+        )
         form = self._forms.get(sender)
         if form is not None and form.labels is labels and form.fixed == fixed:
             return form

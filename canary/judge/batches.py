@@ -191,6 +191,7 @@ class Completed(Struct, frozen=True, gc=False):
     latency_error_s: float | None = 0.0
     message_id: str | UnsetType = UNSET
     round_trip_s: float | UnsetType = UNSET
+    http_version: str | UnsetType = UNSET
 
     @property
     def heartbeat(self) -> Heartbeat:
@@ -211,6 +212,7 @@ class Completed(Struct, frozen=True, gc=False):
             latency_error_s=self.latency_error_s,
             message_id=self.message_id,
             round_trip_s=self.round_trip_s,
+            http_version=self.http_version,
         )
 
     def events(self) -> Iterator[Closed]:

@@ -22,7 +22,7 @@ from canary.drivers.net.http_connection import HttpConnection
 from canary.drivers.net.reuse import FOREIGN
 from canary.drivers.net.stream import BROKEN
 from canary.drivers.net.tracing import record_answer, stage, trace_headers
-from canary.drivers.network import Network, address_of, dial, headers_of, no_answer
+from canary.drivers.network import Network, address_of, dial, headers_of, no_answer, note_call
 from canary.drivers.text import READ_CHARS_MAX
 from canary.drivers.websocket import HELLO_S, REDIRECTS, UNREAD_MAX, OnMessage, Refusal
 from canary.events import ErrorCode
@@ -159,8 +159,9 @@ class EventStream:
                 with stage("handshake", *address_of(url), "GET") as reached:
                     self._add_headers(request, network)
                     self._answer = answer = await self._connection.ask(request)
-                    reached.note(answer)
+                    reached.status = answer.status_code
                     body = await _beginning_of(answer) if answer.is_error else b""
+            note_call(network, request, answer)
         except trio.TooSlowError:
             silence = f"{url} accepts connections, but began no event stream within {HELLO_S:g} s"
             causes = f"{BUFFERED}, or the server may hang, or send its headers only with the first event"

@@ -14,10 +14,13 @@ from h2.exceptions import H2Error
 
 from canary.drivers.net.backend import BackendStream, OneStreamBackend
 from canary.drivers.net.stream import MeasuredStream
+from canary.drivers.net.tracing import record_http_version
 
 PORTS = {"http": 80, "https": 443}
 PROTOCOLS = ("h2", "http/1.1")
 """What browsers offer in the TLS handshake. Without TLS they use HTTP/1.1."""
+HTTP_VERSION = "canary.http_version"
+"""The key of a request's extensions that has `1.1` or `2` once the request has a connection."""
 
 _UNUSED_TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """Without one, httpcore would read the certificate authorities for each connection."""
@@ -68,6 +71,8 @@ class HttpConnection:
         A failure, a cancellation and an unread rest of the body close the connection.
         """
         url, headers = request.url, request.headers.raw
+        request.extensions[HTTP_VERSION] = version = "2" if self.stream.is_http2 else "1.1"
+        record_http_version(version)
         self.stream.begin_request()
         try:
             if self.stream.is_http2 and _FORBIDDEN.search(b"".join(map(b"".join, headers))):

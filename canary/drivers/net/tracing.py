@@ -14,6 +14,7 @@ from typing import Self
 
 import httpx
 import trio
+from msgspec import UNSET, UnsetType
 
 from canary.events import HeartbeatId, Stage, span_id, trace_id
 
@@ -23,8 +24,8 @@ TRACESTATE = "canary=true"
 SPAN = re.compile(r"00-([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-[0-9a-f][13579bdf]")
 """A W3C `traceparent` whose span is recorded: the last bit of the flags is set."""
 
-_CURRENT: ContextVar["tuple[Tracing, str] | None"] = ContextVar("span", default=None)
-"""With the id of the innermost stage, which is empty outside all stages."""
+_CURRENT: ContextVar["tuple[Tracing, str, Reached | None] | None"] = ContextVar("span", default=None)
+"""With the id and the fields of the innermost stage. The id is empty outside all stages."""
 
 
 class Tracing:
@@ -34,7 +35,16 @@ class Tracing:
     Stages are recorded if there is an `attempt`. Tasks that outlast the block belong to no span afterwards.
     """
 
-    __slots__ = ("attempt", "began_at", "begun", "is_open", "last_answer", "stages", "traceparent")
+    __slots__ = (
+        "attempt",
+        "began_at",
+        "begun",
+        "http_version",
+        "is_open",
+        "last_answer",
+        "stages",
+        "traceparent",
+    )
 
     def __init__(self, traceparent: str = "", attempt: HeartbeatId = HeartbeatId("")) -> None:  # noqa: B008 - a text
         self.traceparent, self.attempt = traceparent, attempt
@@ -43,11 +53,13 @@ class Tracing:
         self.stages: list[Stage] = []
         self.begun = 0
         """The number of stages that have begun."""
+        self.http_version: str | UnsetType = UNSET
+        """That of the latest HTTP request in the block: `1.1` or `2`."""
         self.last_answer: tuple[int | None, httpx.Headers, bytes] | None = None
         """The status, the headers and the body of the chat's latest HTTP answer in an attempt."""
 
     def __enter__(self) -> Self:
-        _CURRENT.set((self, ""))
+        _CURRENT.set((self, "", None))
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -75,7 +87,7 @@ def untraced() -> Iterator[None]:
 
 def traceparent() -> str:
     """Return the `traceparent` of the current span, or an empty string if there is none."""
-    tracing, stage_id = _CURRENT.get() or (None, "")
+    tracing, stage_id, _ = _CURRENT.get() or (None, "", None)
     if tracing is None or not tracing.is_open:
         return ""
     if tracing.traceparent or not tracing.attempt:
@@ -109,16 +121,21 @@ class Reached:
 
     address: str = ""
     status: int = 0
-    http_version: str = ""
-
-    def note(self, answer: httpx.Response) -> None:
-        self.status, self.http_version = answer.status_code, answer.http_version.removeprefix("HTTP/")
+    http_version: str | UnsetType = UNSET
 
 
 def is_recording() -> bool:
     """Return whether `stage` has an effect in the current task."""
     current = _CURRENT.get()
     return current is not None and current[0].is_open and bool(current[0].attempt)
+
+
+def record_http_version(version: str) -> None:
+    """Keep the version of a request that is about to be sent, for the current span and stage."""
+    if (current := _CURRENT.get()) is not None and current[0].is_open:
+        current[0].http_version = version
+        if current[2] is not None:
+            current[2].http_version = version
 
 
 def record_answer(status: int, headers: httpx.Headers, body: bytes = b"", is_stream: bool = False) -> None:
@@ -140,11 +157,11 @@ def stage(name: str, host: str = "", port: int = 0, method: str = "") -> Iterato
     if outer is None or not is_recording():
         yield reached
         return
-    tracing, parent_id = outer
+    tracing, parent_id, _ = outer
     tracing.begun += 1
     own_id = span_id(f"stage:{tracing.begun}", tracing.attempt)
     began_s, error_type = trio.current_time() - tracing.began_at, ""
-    _CURRENT.set((tracing, own_id))
+    _CURRENT.set((tracing, own_id, reached))
     try:
         yield reached
     except BaseException as error:
@@ -166,6 +183,7 @@ def stage(name: str, host: str = "", port: int = 0, method: str = "") -> Iterato
                     address=reached.address,
                     method=method,
                     status=reached.status,
+                    http_version=reached.http_version,
                 )
             )
 

@@ -32,6 +32,7 @@ def record_of(entry: LedgerEntry, at: float) -> Closed | Completed:
         entry.latency_error_s,
         acked.message_id,
         entry.round_trip_s,
+        acked.http_version,
     )
 
 
@@ -62,4 +63,5 @@ def _full_record(entry: LedgerEntry, at: float, is_remote: bool) -> Closed:
         user=entry.user,
         round_trip_s=entry.round_trip_s,
         message_id=acked.message_id if acked else UNSET,
+        http_version=acked.http_version if acked else entry.failed_http_version,
     )

@@ -80,6 +80,8 @@ class LedgerEntry(Struct, eq=False, gc=False):
     answered_at: float | None = None
     answer: str = "no answer yet"
     """`ACCEPTED`, or the text of the error."""
+    failed_http_version: str | UnsetType = UNSET
+    """That of a send that has failed."""
     is_send_tried: bool = False
     """True prevents a trial of the send: it was reported already, or must not count in this agent."""
 

@@ -92,7 +92,14 @@ class EntryTable:
         entry.arrivals = table
         entry.sender_end = table.labels[0].sender
         entry.accept(
-            Acked(heartbeat.id, record.answered_at, record.node, record.build, message_id=record.message_id)
+            Acked(
+                heartbeat.id,
+                record.answered_at,
+                record.node,
+                record.build,
+                message_id=record.message_id,
+                http_version=record.http_version,
+            )
         )
         entry.answered_at, entry.answer = record.answered_at, ACCEPTED
         entry.is_send_tried = True

@@ -358,7 +358,7 @@ class Ledger:
                 self._record_send_result(entry, fact.at, None, ACCEPTED)
             case Refused(_, at, reason, excused):
                 self._place_failed_send(entry, fact)
-                entry.refused = True
+                entry.refused, entry.failed_http_version = True, fact.http_version
                 entry.is_refusal_excused = excused
                 if excused:
                     entry.is_send_tried = True
@@ -366,7 +366,7 @@ class Ledger:
                 self._silence.excuse_routes(entry, at, Verdict.VOID if excused else Verdict.REJECTED, reason)
             case Unanswered(_, at, reason, bug):
                 self._place_failed_send(entry, fact)
-                entry.bug = bug
+                entry.bug, entry.failed_http_version = bug, fact.http_version
                 if bug:
                     entry.is_send_tried = True
                 self._record_send_result(entry, at, Kind.UNACKED, reason, fact.code)

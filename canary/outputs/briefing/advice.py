@@ -48,6 +48,7 @@ class Remedy(Word):
     CHECK_REGION = "check-region"
     TRY_ELSEWHERE = "try-elsewhere"
     RENEW_CERTIFICATE = "renew-certificate"
+    CHECK_HTTP2 = "check-http2"
     CHECK_DNS = "check-dns"
     CHECK_PODS = "check-pods"
     CHECK_SELECTOR = "check-selector"
@@ -137,6 +138,10 @@ class Findings(NamedTuple):
             return False
         is_refused_alike = connect.failed > 0 and connect.code == code
         return is_refused_alike and receive.state is RowState.OK and not self.place.nodes
+
+    @property
+    def fails_only_over_http2(self) -> bool:
+        return bool(self.row and self.row.code and self.row.code.only_http2)
 
     @property
     def error_class(self) -> ErrorClass | None:

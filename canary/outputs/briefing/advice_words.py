@@ -24,6 +24,7 @@ WORDS = {
     Remedy.CHECK_REGION: "check what only the clients in {names} use: their network, a proxy or a node",
     Remedy.TRY_ELSEWHERE: "try the chat from outside {names}, because dead machines look like a dead network",
     Remedy.RENEW_CERTIFICATE: "check the chat's certificate: its dates, names and issuer",
+    Remedy.CHECK_HTTP2: "check HTTP/2 at the load balancer or CDN: browsers use it, and HTTP/1.1 works",
     Remedy.CHECK_DNS: "check the DNS records of the chat's name",
     Remedy.CHECK_PODS: "check the pods' number, events and readiness checks, and the Service's selector",
     Remedy.CHECK_SELECTOR: "compare the Service's selector with the pods' labels, and check their number",

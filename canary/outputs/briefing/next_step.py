@@ -56,6 +56,7 @@ STEPS = (
     ),
     _error_step(ErrorClass.NO_POD_READY, Remedy.CHECK_PODS),
     _error_step(ErrorClass.NO_POD_SELECTED, Remedy.CHECK_SELECTOR),
+    Step("only HTTP/2 fails", Remedy.CHECK_HTTP2, lambda findings: findings.fails_only_over_http2),
     Step(
         "no packet is acknowledged, and only one region tests the chat",
         Remedy.TRY_ELSEWHERE,

@@ -84,7 +84,7 @@ def code_text(code: ErrorCode | None) -> str:
     if code is None:
         return ""
     status = f"HTTP {code.status}" if code.status else ""
-    return joined(", ", ERRORS[code.error_class], status)
+    return joined(", ", ERRORS[code.error_class], status, "only over HTTP/2" if code.only_http2 else "")
 
 
 def latency_text(seconds: float) -> str:

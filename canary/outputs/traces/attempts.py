@@ -46,6 +46,7 @@ def _readable(stage: Stage, parent_id: str, error: str, attempt: Attempted, auth
         spans.PEER_ADDRESS: stage.address,
         spans.HTTP_METHOD: stage.method,
         spans.HTTP_STATUS: stage.status,
+        spans.HTTP_VERSION: stage.http_version or "",
     }
     known = {name: value for name, value in fields.items() if value}
     start_us, end_us = (

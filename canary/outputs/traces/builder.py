@@ -199,6 +199,8 @@ class _TraceBuilder:
         closed, heartbeat = self.closed, self.closed.heartbeat
         attributes = self._common() | _messaging(closed, "send", heartbeat.sender)
         attributes |= {spans.ANSWER: closed.answer} | peer_attributes(closed.node)
+        if closed.http_version:
+            attributes[spans.HTTP_VERSION] = closed.http_version
         for failed in send_failures(closed):
             attributes |= _failure_attributes(failed)
         if closed.node is not None and closed.build is not None:
@@ -304,6 +306,8 @@ class _TraceBuilder:
         look: Looked = self.closed.looks[number]
         attributes = self._common() | {spans.ORACLE: look.oracle.value, spans.FOUND: look.found}
         attributes |= {spans.NODE: look.node} | peer_attributes(look.node)
+        if look.http_version:
+            attributes[spans.HTTP_VERSION] = look.http_version
         if look.asker:
             attributes[spans.ASKER] = look.asker
         failed = look_failure(self.closed, number)

@@ -446,6 +446,9 @@ PEER_ADDRESS = _attribute(
 )
 HTTP_METHOD = _attribute("http.request.method", "string", [STAGE], "The method of the request.")
 HTTP_STATUS = _attribute("http.response.status_code", "int", [STAGE], "The status of the answer.")
+HTTP_VERSION = _attribute(
+    "network.protocol.version", "string", [SEND, AUDIT, STAGE], "`1.1` or `2`, if it was an HTTP request."
+)
 
 ROUTE_SENDER = _attribute("canary.route.sender", "string", SPANS, "The test client that sent it.")
 ROUTE_RECEIVER = _attribute(

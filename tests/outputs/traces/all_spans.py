@@ -30,12 +30,14 @@ def all_sorts() -> Iterator[Closed]:
     yield closed(heartbeat(), settled(heartbeat()), late)
     refused = replace(settled(heartbeat(), NEAR, Verdict.REJECTED, None), stored=None, replayed=None)
     yield replace(closed(heartbeat(), refused), answer="403: no", node=None, build=None)
-    yield replace(closed(heartbeat()), answer="HTTP 500")
+    looks = tuple(replace(look, http_version="2") for look in complete_record().looks)
+    yield replace(complete_record(), looks=looks)
+    yield replace(closed(heartbeat()), answer="HTTP 500", http_version="2")
     yield replace(closed(heartbeat()), remote=True, latency_error_s=0.02, round_trip_s=0.002)
 
 
 def refused_attempt(stage: str = "handshake") -> Attempted:
-    refused = Stage(stage, "1" * 16, "", 0.0, 0.1, "503", "chat.example", 443, "127.0.0.1", "GET", 503)
+    refused = Stage(stage, "1" * 16, "", 0.0, 0.1, "503", "chat.example", 443, "127.0.0.1", "GET", 503, "1.1")
     return Attempted(
         "e.one.connect-1",
         Operation.CONNECT,
