@@ -82,16 +82,15 @@ BUGS = (
     ),
     Bug(
         "a heartbeat that arrives late stays counted as overdue",
-        "judge/incident/symptom",
+        "judge/incident/symptoms/tally",
         "            if before and had_failed is not None:\n                self.counts.count(before, -1)\n",
         "            if before and had_failed is False:\n                self.counts.count(before, -1)\n",
     ),
     Bug(
         "excused heartbeats count as proof that the failure is over",
-        "judge/incident/ending/undelivered_end",
-        "                if heartbeat.missed or heartbeat.arrived:\n"
-        "                    self.recovery.add_result(heartbeat.missed)\n",
-        "                self.recovery.add_result(heartbeat.missed)\n",
+        "judge/incident/symptoms/tally",
+        "                elif heartbeat.arrived:\n",
+        "                else:\n",
     ),
     Bug(
         "every archive lookup finds every heartbeat",
@@ -233,9 +232,9 @@ BUGS = (
     ),
     Bug(
         "a second fault is separated from a kind that the first one has removed",
-        "judge/incident/open_incident",
-        "symptom = self.symptoms.get(fault.kind)",
-        "symptom = self.symptoms[fault.kind]",
+        "judge/incident/open_failure",
+        "tally = self.tallies.get(fault.kind)",
+        "tally = self.tallies[fault.kind]",
     ),
     Bug(
         "place: the node that sends is named as the one that receives",
@@ -267,14 +266,14 @@ BUGS = (
     ),
     Bug(
         "phase: a failure that goes on is called paused",
-        "judge/incident/ending/course",
-        "if doubts.is_unseen or is_quiet else",
-        "if doubts.is_unseen or not is_quiet else",
+        "judge/incident/course/course",
+        "is_quiet=unproven.is_unseen or _is_quiet(",
+        "is_quiet=unproven.is_unseen or not _is_quiet(",
         play="bad_deploy",
     ),
     Bug(
         "phase: a failure that has stopped is never called recovering",
-        "judge/incident/ending/course",
+        "judge/incident/course/course",
         "quiet_s = now - max(",
         "quiet_s = -now + max(",
         play="dead_node",
@@ -371,7 +370,7 @@ TESTS = {
     "fleet/lookups": ("tests/fleet/test_auditor.py",),
     "fleet/probes/chat": ("tests/fleet/probes/test_bugs.py",),
     "journal/resuming/takeover": ("tests/simulation/whole/test_whole.py",),
-    "judge/incident/open_incident": ("tests/judge/incident/test_cause.py",),
+    "judge/incident/open_failure": ("tests/judge/incident/test_cause.py",),
     "judge/share/heartbeats": (
         "tests/simulation/whole/test_plays.py::test_rows_have_the_exact_counts_with_two_agents",
     ),
@@ -388,12 +387,7 @@ TESTS = {
         "tests/judge/detector/test_detector.py",
         SIMULATION,
     ),
-    "judge/incident/ending/undelivered_end": (
-        "tests/judge/incident/test_symptom.py",
-        "tests/judge/incident/test_incident.py",
-        SIMULATION,
-    ),
-    "judge/incident/symptom": (
+    "judge/incident/symptoms/tally": (
         "tests/judge/incident/test_symptom.py",
         "tests/judge/incident/test_incident.py",
         SIMULATION,

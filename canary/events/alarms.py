@@ -232,7 +232,7 @@ class Topology(Struct, frozen=True, gc=False):
 
 
 class Phase(Word):
-    """The phase of an incident. `canary/judge/incident/ending/phases.py` has the table of its transitions."""
+    """The phase of an incident. `canary/judge/incident/course/phases.py` has the table of its transitions."""
 
     FAILING = "failing"
     PAUSED = "paused"
@@ -251,6 +251,8 @@ class Unobserved(Word):
     """The failing sessions have ended, and the load balancer may have sent all new ones to other nodes."""
     RESTARTED = "restarted"
     """A restart of the agent has closed the failing sessions, and no new session has ever failed."""
+    UNTESTED = "untested"
+    """A test that has failed could not be made again, or has not succeeded, although the others work."""
 
 
 APART_S = 12.0

@@ -31,6 +31,13 @@ from canary.events.subjects import FailingDelivery, FailingFunction, RestartingN
 from canary.events.verdicts import Kind
 
 
+def present_since_wall(kind: Kind, episodes: tuple[Episode, ...], onset_wall: float) -> float:
+    """Return when the present episode of this kind began, if that was clearly after the onset."""
+    begins = [one.begin_wall for one in episodes if one.is_present and one.kind is kind]
+    begin_wall = min(begins, default=onset_wall)
+    return begin_wall if len(episodes) > 1 and begin_wall > onset_wall + APART_S else onset_wall
+
+
 class FailureRecord(Struct, frozen=True, gc=False):
     """One failure of text messages, or of a chat function such as editing: what fails, where and when.
 
@@ -131,7 +138,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     users: FailingUsers | None = None
     """Set if the failure affects certain test accounts, whichever node they use."""
     episodes: tuple[Episode, ...] = ()
-    """What has failed, in the order of time: the first episode and the latest ones."""
+    """What has failed, in the order of time. Many episodes of one kind are joined across their shortest
+    pauses."""
     restarting: tuple[str, ...] = ()
     """The nodes that keep dropping out and returning; `unknown` for one without a name. Such an incident is a
     ticket, and has no scope."""
@@ -176,6 +184,10 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The nodes that joined, restarted or left just before its onset. None if `deploys` has those."""
     people: RoomPeople | None = None
     """Set in the ticket for people in the rooms of the heartbeats. No test has failed."""
+    course_reason: str = ""
+    """Why it is in its phase, or why it has ended. Empty in old records, and for accounts and tickets."""
+    session_age_s: float | None = None
+    """The age at which its sessions break, if they do so at one age."""
 
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:
@@ -255,10 +267,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     @property
     def since_wall(self) -> float:
         """When its present failure began. After a relapse or a change, that is later than the onset."""
-        begins = [one.begin_wall for one in self.episodes if one.is_present and one.kind is self.kind]
-        begin_wall = min(begins, default=self.onset_wall)
-        is_later = len(self.episodes) > 1 and begin_wall > self.onset_wall + APART_S
-        return begin_wall if is_later and self.resolved_wall is None else self.onset_wall
+        is_open = self.resolved_wall is None
+        return present_since_wall(self.kind, self.episodes, self.onset_wall) if is_open else self.onset_wall
 
     @property
     def duration_s(self) -> float:

@@ -1,6 +1,6 @@
 """Turns alarms into failures, also while a bug keeps the diagnosis from working.
 
-The *diagnosis* is `Incidents`, which joins alarms into failures and locates them. It runs in a `Guard`, whose
+The *diagnosis* is `Diagnosis`, which joins alarms into failures and locates them. It runs in a `Guard`, whose
 `call` returns None after a bug. `PlainFailures` then takes over the open failures, and makes a *plain*
 failure, which is not located, for each new alarm. So a bug suppresses no alarm.
 """
@@ -11,7 +11,7 @@ from canary.config import Detection
 from canary.events import Alarm, FailureRecord, IncidentId, Kind
 from canary.judge.bugs import Guard
 from canary.judge.incident.by_shard import Report
-from canary.judge.incident.incidents import FailureChanged, Incidents
+from canary.judge.incident.diagnosis import Diagnosis, FailureChanged
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import PlainFailures
 
@@ -26,7 +26,7 @@ class GuardedDiagnosis:
 
     def __init__(
         self,
-        make: Callable[[list[FailureRecord]], Incidents],
+        make: Callable[[list[FailureRecord]], Diagnosis],
         carried: Sequence[FailureRecord],
         detection: Detection,
         owner: Owner,
@@ -42,21 +42,21 @@ class GuardedDiagnosis:
     def page(self, alarm: Alarm) -> list[Report]:
         """Add an alarm to an open failure or a new one, and return the failures that have changed."""
         if self.plain.failure_for(alarm) is None:
-            reports = self._store(self.guard.call(Incidents.observe, alarm))
+            reports = self._store(self.guard.call(Diagnosis.observe, alarm))
             if reports:
                 return reports
         return [self.plain.page(alarm)]
 
     def evaluate(self, now: float) -> list[Report]:
         """Return the diagnosed failures that open, change or end."""
-        return self._store(self.guard.call(Incidents.advance, now))
+        return self._store(self.guard.call(Diagnosis.advance, now))
 
     def remaining_reports(self, now: float) -> list[Report]:
         """Return the diagnosed failures with new counts, and the plain ones that have ended or returned.
 
         Call it after the reports of `evaluate` were processed.
         """
-        recounted = self._store(self.guard.call(Incidents.recount, now, self._owner.is_ending))
+        recounted = self._store(self.guard.call(Diagnosis.recount, now, self._owner.is_ending))
         reports = [(failure, "") for failure, _ in recounted]  # new counts are no news
         reports += self.plain.advance(now)
         return reports
@@ -67,7 +67,7 @@ class GuardedDiagnosis:
 
     def drop(self, failure: IncidentId, now: float) -> None:
         self._diagnosed.pop(failure, None)
-        self.guard.call(Incidents.drop, failure, now)
+        self.guard.call(Diagnosis.drop, failure, now)
         self.plain.drop(failure)
 
     def update_paging(self, healed_shards: Iterable[str]) -> None:

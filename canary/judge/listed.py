@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from canary.events import FailureRecord, Kind, NodesListed
 from canary.judge.crashes import QUIET_S, RETURNS, CrashLoop
-from canary.judge.incident.ending.phases import as_resolved
+from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
 from canary.judge.incident.owner import Owner
 from canary.judge.place.suspects import scope_nodes

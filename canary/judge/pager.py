@@ -44,7 +44,7 @@ from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.guarded_diagnosis import GuardedDiagnosis
 from canary.judge.incident.by_shard import MakeDiagnosis, Report, ShardDiagnoses
-from canary.judge.incident.incidents import EVALUATE_S, Incidents
+from canary.judge.incident.diagnosis import EVALUATE_S, Diagnosis
 from canary.judge.incident.owner import Owner
 from canary.judge.reconnects import is_explained_by_failing_connects, reconnect_test
 from canary.judge.timeline import Timeline
@@ -60,7 +60,7 @@ class Pager:
         routes: the routes of each shard.
         report: gets a failure and its news, for `owner.report`.
         carried: the open failures to continue.
-        make_diagnosis: `Incidents`, with the arguments bound in which heartbeats and probes differ.
+        make_diagnosis: `Diagnosis`, with the arguments bound in which heartbeats and probes differ.
         weights: each kind's share of the budget of false alarms.
         separates_shards: True if each failure also needs a diagnosis of each single shard, in `by_shard`.
         own_down_s: the `session_down` of each shard that does not use that of `detection`.
@@ -111,7 +111,7 @@ class Pager:
         Other facts are ignored.
         """
         self._by_shard.observe(fact)
-        self.diagnosis.guard.call(Incidents.observe, fact)
+        self.diagnosis.guard.call(Diagnosis.observe, fact)
         if isinstance(fact, Attached | Detached | Withdrawn):
             if test := reconnect_test(fact, self.timeline):
                 self.observe(test)
@@ -138,7 +138,7 @@ class Pager:
                 detector.expect(finding)
             elif isinstance(finding, (Outcome, Trial)) and not self._has_paged_as_unconnectable(finding):
                 findings += detector.observe(finding)
-            call_diagnosis(Incidents.observe, finding)
+            call_diagnosis(Diagnosis.observe, finding)
             if self._by_shard.guards:
                 self._by_shard.observe(finding)
         if plain.symptoms:
@@ -150,7 +150,7 @@ class Pager:
     def revise(self, outcomes: Sequence[Outcome]) -> None:
         """Replace the last states of deliveries for the diagnosis. The detector keeps those that it has."""
         for outcome in outcomes:
-            self.diagnosis.guard.call(Incidents.observe, outcome)
+            self.diagnosis.guard.call(Diagnosis.observe, outcome)
             self._by_shard.observe(outcome)
 
     def _has_paged_as_unconnectable(self, trial: Outcome | Trial) -> bool:
@@ -177,7 +177,7 @@ class Pager:
     def next_deadline(self) -> float | None:
         """Return when to call `advance` next, or None if no call is needed."""
         plain_at = self._advanced_at + EVALUATE_S if self.diagnosis.plain.symptoms else None
-        diagnosis_at = self.diagnosis.guard.call(Incidents.next_deadline)
+        diagnosis_at = self.diagnosis.guard.call(Diagnosis.next_deadline)
         return earliest(self.detector.next_deadline(), diagnosis_at, plain_at)
 
     def drop(self, failure: FailureRecord, now: float) -> Sequence[Alarm]:

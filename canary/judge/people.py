@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from canary.events import Kind, PeopleFound
-from canary.judge.incident.ending.phases import as_resolved
+from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
 from canary.judge.incident.owner import Owner
 from canary.lists import short_list_text

@@ -10,13 +10,13 @@ from msgspec.structs import replace
 
 from canary.events import FailingDelivery, FailureRecord, IncidentChanged
 from canary.judge.bugs import Guard
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.diagnosis import Diagnosis
 
 
 class TextRows:
     """`diagnosis` is that of the heartbeats. `carried` are the failures that an earlier run has left open."""
 
-    def __init__(self, diagnosis: Guard[Incidents], carried: Iterable[FailureRecord]) -> None:
+    def __init__(self, diagnosis: Guard[Diagnosis], carried: Iterable[FailureRecord]) -> None:
         self._diagnosis = diagnosis
         self._last_rows = {failure.id: failure.measured for failure in carried}
         """By open incident. The diagnosis needs them to compute the next ones."""
@@ -28,7 +28,7 @@ class TextRows:
         if has_own_rows:
             return change
         incident = replace(incident, measured=last_rows)
-        rows = self._diagnosis.call(Incidents.rows_beside, incident, change.at) or ()
+        rows = self._diagnosis.call(Diagnosis.rows_beside, incident, change.at) or ()
         if incident.resolved_wall is None:
             self._last_rows[incident.id] = rows
         return replace(change, incident=replace(incident, measured=rows))

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from canary.events import Kind, NodeCoverage, NodesReached
 from canary.events.fleet_memory import Shortage
-from canary.judge.incident.ending.phases import as_resolved
+from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
 from canary.judge.incident.owner import Owner
 

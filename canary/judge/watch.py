@@ -73,7 +73,7 @@ from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.crashes import Crashes
 from canary.judge.detector.baseline import Baseline
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.diagnosis import Diagnosis
 from canary.judge.incident.maintenance import CurrentMaintenance
 from canary.judge.incident.owner import Owner
 from canary.judge.incident_ids import NewId
@@ -190,7 +190,7 @@ class Watch:
     ) -> Pager:
         readable_shards = {shard.name for shard in config.shards if shard.driver.oracles}
         make_diagnosis = partial(
-            Incidents,
+            Diagnosis,
             region_of=_regions_of_remote_shards(config, canaries, remote_senders),
             min_nodes={shard.name: shard.min_nodes for shard in config.shards},
             measuring=Measuring(self._slow_from_s, readable_shards),

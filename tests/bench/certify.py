@@ -27,7 +27,7 @@ from canary.config import Detection, Heartbeats
 from canary.events import Change, HeartbeatId, IncidentId, Kind, Labels, Live, Outcome, Route, Tier
 from canary.functions import FUNCTIONS, TEXT
 from canary.judge.gate import GateAnswer
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.diagnosis import Diagnosis
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import spell
 from tests.bench.months import DAY_S, MONTH_S, Life, Month, gap
@@ -332,7 +332,7 @@ def gate(loss: float, answer: GateAnswer) -> Run:
 def flapping(random: Random) -> Figures:
     """Count the incidents in an hour in which one route loses 66 % for 30 s of every minute."""
     rig = Rig(grid())
-    incidents = Incidents(TEN_SECONDS, Detection(), 0.0, lambda wall: IncidentId(str(wall)))
+    incidents = Diagnosis(TEN_SECONDS, Detection(), 0.0, lambda wall: IncidentId(str(wall)))
     routes, opened = list(rig.shard_of), 0
     for second in range(3600):
         missing = one_route(0.66)(random, second, routes) if second // 30 % 2 == 0 else set()

@@ -34,8 +34,8 @@ from canary.events import (
 )
 from canary.functions import TEXT
 from canary.judge.bugs import RETRY_AFTER_S
-from canary.judge.incident.incidents import Incidents
-from canary.judge.incident.symptom import Symptom
+from canary.judge.incident.diagnosis import Diagnosis
+from canary.judge.incident.open_failure import OpenFailure
 from canary.judge.probes.function import FunctionWatch
 from canary.judge.share.reading import Reading
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_with
@@ -91,13 +91,13 @@ def is_edit(watch: FunctionWatch) -> bool:
 @pytest.mark.parametrize(
     ("owner", "name", "begin"),
     [
-        (Incidents, "observe", 0),
-        (Incidents, "observe_all", 25),
+        (Diagnosis, "observe", 0),
+        (Diagnosis, "observe_all", 25),
         (Reading, "window", 0),
-        (Incidents, "advance", 0),
-        (Incidents, "advance", 25),
-        (Incidents, "recount", 25),
-        (Symptom, "evaluate", 0),
+        (Diagnosis, "advance", 0),
+        (Diagnosis, "advance", 25),
+        (Diagnosis, "recount", 25),
+        (OpenFailure, "run_pass", 0),
     ],
 )
 def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, owner, name, begin):
@@ -121,7 +121,7 @@ def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, 
 )
 def test_a_plain_incident_lasts_as_long_as_one_node_fails(plant, fate, kind):
     fleet = text_fleet(fails(TEXT, fate, 10, 45, "sender.node=n1"))
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     assert fleet.run(50).history() == [Change.OPENED]
     assert fleet.opened[0].kind is kind
     assert fleet.run(105).history() == [Change.OPENED, Change.RESOLVED]
@@ -130,7 +130,7 @@ def test_a_plain_incident_lasts_as_long_as_one_node_fails(plant, fate, kind):
 def test_a_plain_incident_about_a_shard_without_measurements_ends_when_it_is_measured(plant):
     plan = plan_with([], detection=DETECTION)
     fleet = BuggyFleet(plan)
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     real_put = fleet.put
 
     def put(function, fact, *more, **named):
@@ -147,7 +147,7 @@ def test_a_plain_incident_about_a_shard_without_measurements_ends_when_it_is_mea
 def test_further_kinds_and_shards_join_the_plain_incident(plant):
     lost, refused = fails(TEXT, "lost", 10), fails(TEXT, "refused", 25, where="sender.node=n1")
     fleet = text_fleet(lambda *route: refused(*route) or lost(*route), shards=2)
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     assert fleet.run(40).history() == [Change.OPENED]
     incident = fleet.changes[-1].incident
     assert (set(incident.shards), incident.also) == ({"chat", "chat2"}, (Kind.REJECTED,))
@@ -155,14 +155,14 @@ def test_further_kinds_and_shards_join_the_plain_incident(plant):
 
 def test_after_a_single_bug_the_next_failure_is_located_again(plant):
     fleet = text_fleet(fails(TEXT, "lost", 10 + RETRY_AFTER_S, where="sender.node=n1"))
-    plant(fleet, Incidents, "advance", begin=2, end=3)
+    plant(fleet, Diagnosis, "advance", begin=2, end=3)
     assert fleet.run(30 + RETRY_AFTER_S).changes[-1].incident.scope.rules
     assert fleet.bugs == ["incidents"]
 
 
 def test_maintenance_holds_a_plain_incident_back(plant):
     fleet = text_fleet(fails(TEXT, "lost", 5))
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     fleet.put(TEXT, MaintenanceChanged(MaintenanceWindow("w", 0.0, 99.0, (), "upgrade"), False, 0.0))
     assert [incident.maintenance for incident in fleet.run(15).opened] == ["upgrade"]
 
@@ -178,7 +178,7 @@ def test_a_carried_incident_with_an_unknown_label_in_its_scope_is_resolved():
 
 def test_without_a_callback_a_bug_is_raised(plant):
     fleet = ProbedFleet(plan_with([]))
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     with pytest.raises(KeyError, match="planted"):
         fleet.run(5)
 
@@ -217,7 +217,7 @@ def test_after_a_bug_a_function_continues_its_incident_its_sessions_and_the_main
 
 def test_a_function_pages_although_the_incident_code_has_a_bug(plant):
     fleet = edit_fleet(fails("typing", "lost", 10, 150))
-    plant(fleet, Incidents, "advance")
+    plant(fleet, Diagnosis, "advance")
     fleet.run_until(Change.RESOLVED, 600)
     assert fleet.history() == [Change.OPENED, Change.RESOLVED]
     assert {(event.incident.function, event.incident.is_ticket) for event in fleet.changes} == {

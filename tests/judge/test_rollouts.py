@@ -17,8 +17,8 @@ from canary.events import (
     Scope,
     Tried,
 )
-from canary.judge.incident.cause import have_one_cause
-from canary.judge.incident.fault_of_record import fault_of
+from canary.judge.incident.cause.faults import fault_of
+from canary.judge.incident.cause.rule import have_one_cause
 from canary.judge.timeline import Timeline
 from canary.judge.timeline.rollouts import replica_set_of, updated_rollout
 from canary.outputs.briefing import briefing

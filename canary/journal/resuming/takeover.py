@@ -42,7 +42,7 @@ from canary.journal.writer import Journal
 from canary.judge.availability import DeliveryPlan
 from canary.judge.detector.baseline import Baseline
 from canary.judge.incident.carry_over import NOT_PLANNED, can_continue
-from canary.judge.incident.ending.phases import as_resolved
+from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.watch import watch_of
 from canary.plan import Plan

@@ -1,9 +1,9 @@
 """Merges the incidents that several agents have opened for one cause, so that people see each cause once.
 
 Each agent judges the deliveries to its own canaries and finds causes without the others. Two agents have
-found the same cause if their incidents overlap in time, and the rule of `cause.py` joins them. Two incidents
-of one agent that are open at the same time are never merged, because that agent had the evidence to separate
-them.
+found the same cause if their incidents overlap in time, and the rule of `cause/rule.py` joins them. Two
+incidents of one agent that are open at the same time are never merged, because that agent had the evidence to
+separate them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,9 +14,9 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import FailureRecord, Incident, IncidentId
-from canary.judge.incident.cause import have_one_cause
+from canary.judge.incident.cause.faults import fault_of, places_of
+from canary.judge.incident.cause.rule import have_one_cause
 from canary.judge.incident.combine_records import combined
-from canary.judge.incident.fault_of_record import fault_of, places_of
 
 
 class AgentIncident(Struct, frozen=True):

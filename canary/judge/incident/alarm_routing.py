@@ -3,28 +3,29 @@
 An *alarm* is the detector's finding that one kind of failure occurs on a shard. A *fault* is one kind of
 failure at one place, such as late heartbeats from one node.
 
-`Incidents` calls `owner_of_alarm` for each new alarm, which decides in three steps:
+`Diagnosis` calls `owner_of_alarm` for each new alarm, which decides in three steps:
 
 1. An incident is ruled out if the alarm is clearly a later fault at other nodes (`_is_apart`).
-2. An incident whose cause is at the place of the alarm gets it, by the rule of `cause.py`.
+2. An incident whose cause is at the place of the alarm gets it, by the rule of `cause/rule.py`.
 3. Otherwise the likeliest incident with the same shard or kind gets it. That happens to tests without a
    place, such as reads that no node has answered.
 
-Step 3 is a guess. So `Incidents` later calls `better_owner` for each symptom that the cause of its incident
-does not explain. A symptom is one kind of failure in an incident, and `incident.attribution.cause` is the
+Step 3 is a guess. So `Diagnosis` later calls `better_owner` for each symptom that the cause of its incident
+does not explain. A symptom is one kind of failure in an incident, and `incident.answers.cause.fault` is the
 first fault that was located in it, or None.
 """
 
 from collections.abc import Sequence
 
 from canary.events import ASPECTS, Alarm, Aspect, Kind
-from canary.judge.incident.cause import OUTAGES, may_belong
-from canary.judge.incident.diagnosis import DiagnosedSymptom
-from canary.judge.incident.ending.course import END_TOGETHER_S
+from canary.judge.incident.cause.attribution import faults_of
+from canary.judge.incident.cause.faults import Fault
+from canary.judge.incident.cause.rule import OUTAGES, may_belong
+from canary.judge.incident.course.course import END_TOGETHER_S
 from canary.judge.incident.escalation import FIRST_PAGE_S, is_total
-from canary.judge.incident.faults import Fault
-from canary.judge.incident.open_incident import OpenIncident
-from canary.judge.incident.separation import faults_of
+from canary.judge.incident.open_failure import OpenFailure
+from canary.judge.incident.symptoms.count import Symptom
+from canary.judge.incident.symptoms.tally import AlarmTally
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.controls import EVIDENCE_MIN
 
@@ -36,8 +37,8 @@ frozen everywhere loses them one after the other."""
 
 
 def owner_of_alarm(
-    alarm: Alarm, faults: Sequence[Fault], incidents: Sequence[OpenIncident]
-) -> OpenIncident | None:
+    alarm: Alarm, faults: Sequence[Fault], incidents: Sequence[OpenFailure]
+) -> OpenFailure | None:
     """Return the incident that an alarm joins, or None if it needs a new one. `faults` are its places."""
     candidates = [incident for incident in incidents if not _are_all_apart(faults, incident)]
     if owner := _at_place_of(faults, candidates):
@@ -47,35 +48,36 @@ def owner_of_alarm(
         # its own, that would page a second time.
         candidates = [incident for incident in candidates if not incident.is_ticket]
     related = [
-        incident for incident in candidates if may_belong(alarm, incident.failure.shards, incident.symptoms)
+        incident for incident in candidates if may_belong(alarm, incident.record.shards, incident.tallies)
     ]
     return max(related, key=lambda incident: _likelihood(incident, alarm.onset_at), default=None)
 
 
 def better_owner(
-    symptom: DiagnosedSymptom, present: OpenIncident, incidents: Sequence[OpenIncident]
-) -> OpenIncident | None:
+    symptom: Symptom, present: OpenFailure, incidents: Sequence[OpenFailure]
+) -> OpenFailure | None:
     """Return the incident that explains a symptom better than its `present` owner, or None."""
-    others = [incident for incident in incidents if _can_take(incident, symptom)]
-    if not others or not symptom.has_news:  # without a new failure, there is nothing new to decide on
+    tally = present.tallies[symptom.alarm]
+    others = [incident for incident in incidents if _can_take(incident, tally)]
+    if not others or not tally.has_news:  # without a new failure, there is nothing new to decide on
         return None
     candidates = [present, *others]
-    faults_at_nodes = [fault for fault in faults_of(symptom) if _is_at_nodes(fault)]
+    faults_at_nodes = [fault for fault in faults_of(tally, symptom) if _is_at_nodes(fault)]
     if faults_at_nodes:
         owner = _at_place_of(faults_at_nodes, candidates)
     else:
-        owner = max(candidates, key=lambda incident: _likelihood(incident, symptom.counts.newest_at))
+        owner = max(candidates, key=lambda incident: _likelihood(incident, symptom.newest_at))
     return None if owner is present else owner
 
 
-def _can_take(incident: OpenIncident, symptom: DiagnosedSymptom) -> bool:
+def _can_take(incident: OpenFailure, tally: AlarmTally) -> bool:
     """Return True if the incident pages, still fails on all shards of the symptom, and lacks its kind."""
-    if symptom.alarm in incident.symptoms or incident.is_ticket:
+    if tally.alarm in incident.tallies or incident.is_ticket:
         return False
-    return incident.failure.is_failing and symptom.shards.issubset(incident.failure.shards)
+    return incident.record.is_failing and tally.shards.issubset(incident.record.shards)
 
 
-def _at_place_of(faults: Sequence[Fault], incidents: Sequence[OpenIncident]) -> OpenIncident | None:
+def _at_place_of(faults: Sequence[Fault], incidents: Sequence[OpenFailure]) -> OpenFailure | None:
     """Return the first incident that has the cause of one of the faults."""
     for fault in faults:
         for incident in incidents:
@@ -84,15 +86,15 @@ def _at_place_of(faults: Sequence[Fault], incidents: Sequence[OpenIncident]) -> 
     return None
 
 
-def _likelihood(incident: OpenIncident, failed_at: float) -> tuple[bool, bool]:
+def _likelihood(incident: OpenFailure, failed_at: float) -> tuple[bool, bool]:
     """Return a key that is highest for the incident that most likely explains a failure at `failed_at`.
 
     First comes an incident whose cause still failed at that time. Among those, an outage comes first.
     """
-    cause = incident.attribution.cause
-    if cause is None or cause.kind not in incident.symptoms:
-        return incident.failure.is_failing, False
-    last_at = incident.symptoms[cause.kind].counts.newest_at
+    cause = incident.answers.cause.fault
+    if cause is None or cause.kind not in incident.tallies:
+        return incident.record.is_failing, False
+    last_at = incident.tallies[cause.kind].counts.newest_at
     return failed_at <= last_at + END_TOGETHER_S, cause.kind in OUTAGES
 
 
@@ -101,22 +103,22 @@ def _is_at_nodes(fault: Fault) -> bool:
     return fault.place.is_named_by_node and not fault.place.has_unnamed
 
 
-def _are_all_apart(faults: Sequence[Fault], incident: OpenIncident) -> bool:
+def _are_all_apart(faults: Sequence[Fault], incident: OpenFailure) -> bool:
     """Return True if there are faults, and none of them belongs to the incident."""
     return bool(faults) and all(_is_apart(fault, incident) for fault in faults)
 
 
-def _is_apart(fault: Fault, incident: OpenIncident) -> bool:
+def _is_apart(fault: Fault, incident: OpenFailure) -> bool:
     """Return True if a fault of a further kind has begun later, at nodes that the incident does not have."""
-    if fault.kind in incident.symptoms or fault.kind in incident.failure.kinds:
+    if fault.kind in incident.tallies or fault.kind in incident.record.kinds:
         return False
     if not _is_located(fault):
         return False
-    onset_at = min(symptom.onset_at for symptom in incident.symptoms.values())
+    onset_at = min(tally.onset_at for tally in incident.tallies.values())
     has_begun_together = fault.onset_at <= onset_at + FIRST_PAGE_S
     if has_begun_together:
         return False
-    cause = incident.attribution.cause
+    cause = incident.answers.cause.fault
     if cause and _has_known_place(cause):
         return not incident.has_cause_of(fault)
     # The place of the incident is unknown, so it normally takes the fault. But if only reads or attempts to
@@ -124,8 +126,8 @@ def _is_apart(fault: Fault, incident: OpenIncident) -> bool:
     return _have_only_calls_failed(incident)
 
 
-def _have_only_calls_failed(incident: OpenIncident) -> bool:
-    return all(ASPECTS[kind] in CALL_RULES for kind in incident.symptoms)
+def _have_only_calls_failed(incident: OpenFailure) -> bool:
+    return all(ASPECTS[kind] in CALL_RULES for kind in incident.tallies)
 
 
 def _is_located(fault: Fault) -> bool:

@@ -2,7 +2,7 @@
 
 One cause on the shards `eu` and `us` is one incident, whose onset, shares, escalations and end are those of
 both. A team that gets only `eu` needs the figures of `eu`, and these cannot be separated afterwards. So each
-shard has a second `Incidents`, which gets only its own trials and alarms. The results go into
+shard has a second `Diagnosis`, which gets only its own trials and alarms. The results go into
 `Incident.by_shard`, which `limit_to_shards.py` reads.
 
 Both diagnoses return `FailureRecord`s. In this module, a *failure* is one of all shards together, and a
@@ -35,17 +35,17 @@ from canary.events import (
 )
 from canary.judge.batches import Batch, Deliveries, Expected, Successes
 from canary.judge.bugs import Guard
-from canary.judge.incident.ending.course import RECOUNTED
-from canary.judge.incident.ending.phases import as_resolved
-from canary.judge.incident.incidents import FailureChanged, Incidents
+from canary.judge.incident.changes import RECOUNTED
+from canary.judge.incident.course.phases import as_resolved
+from canary.judge.incident.diagnosis import Diagnosis, FailureChanged
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.record_homes import RecordHomes
 
 PART = "incidents of single shards"
 """The name of this part of the judge in the report of a bug."""
 
-MakeDiagnosis = Callable[..., Incidents]
-"""`Incidents`, with some of its arguments given."""
+MakeDiagnosis = Callable[..., Diagnosis]
+"""`Diagnosis`, with some of its arguments given."""
 
 Report = tuple[FailureRecord, str]
 """A failure and its *news*: a short text on what has changed, or an empty one."""
@@ -74,7 +74,7 @@ class ShardDiagnoses:
         }
         """The diagnosis of each shard. After a bug, its `Guard` makes a new one."""
 
-    def _new_diagnosis(self, shard: str) -> Incidents:
+    def _new_diagnosis(self, shard: str) -> Diagnosis:
         continued = [record for _, record in self._homes.open_records() if shard in record.shards]
         canaries = [canary for canary in self._canaries if canary.shard == shard]
 
@@ -96,7 +96,7 @@ class ShardDiagnoses:
         shards = self.guards if isinstance(event, Stalled) else [self._shard_in(event)]
         for shard in shards:
             if guard := self.guards.get(shard):
-                self._changed += guard.call(Incidents.observe, event) or ()
+                self._changed += guard.call(Diagnosis.observe, event) or ()
 
     def _shard_in(self, event: Fact | Finding | Batch) -> str:
         """Return the shard of an event, or "" if no diagnosis needs it."""
@@ -114,8 +114,8 @@ class ShardDiagnoses:
     def advance(self, now: float) -> None:
         for guard in self.guards.values():
             guard.advance(now)
-            self._changed += guard.call(Incidents.advance, now) or ()
-            self._changed += guard.call(Incidents.recount, now, self._owner.is_ending) or ()
+            self._changed += guard.call(Diagnosis.advance, now) or ()
+            self._changed += guard.call(Diagnosis.recount, now, self._owner.is_ending) or ()
 
     def store_records(self, reports: Sequence[Report], now: float) -> list[Report]:
         """Store the changed records in their homes, and return the reports that are due.
@@ -173,7 +173,7 @@ class ShardDiagnoses:
         return news_of
 
     def _stop_diagnosing(self, record: FailureRecord, now: float) -> None:
-        self.guards[record.shards[0]].call(Incidents.drop, record.id, now)
+        self.guards[record.shards[0]].call(Diagnosis.drop, record.id, now)
         self._owner.memory.trails.pop(record.id, None)
 
     def drop(self, failure: IncidentId, now: float) -> None:

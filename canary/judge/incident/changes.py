@@ -4,13 +4,21 @@ Other changes, such as growing counts, wait for the next periodic report. The te
 `reason` of the event. `canary/outputs/news/` decides whether people get a message.
 """
 
-from canary.events import FailureRecord, Rate, Scope
-from canary.judge.incident.ending.phases import phase_of
-from canary.judge.incident.error_texts import plain_words
+from msgspec.structs import replace
+
+from canary.events import FailureRecord, Pattern, Rate, Scope
+from canary.judge.incident.course.phases import phase_of
+from canary.judge.incident.symptoms.naming import plain_words
 from canary.judge.place.scope import spell
 from canary.judge.place.suspects import scope_nodes
 from canary.judge.share.leading import leading_row
 from canary.judge.share.sums import summed
+
+RECOUNTED = "counted again"
+"""The reason of an update in which only the evidence has changed. It is no news for people."""
+
+RECOUNT_S = (5.0, 60.0)
+"""Shortest and longest time between two such updates. Within these, it is a tenth of the incident's age."""
 
 SHARE_STEP = 0.1
 """A change of the share that fails now is reported at once from this size on."""
@@ -28,6 +36,25 @@ def changes_between(reported: FailureRecord, failure: FailureRecord) -> list[str
     return changes
 
 
+def recount_s(failure: FailureRecord, wall: float, is_retested: bool) -> float:
+    """Return the time until the next update with the reason `RECOUNTED`.
+
+    `is_retested` is True while this run tests a failure of an earlier one again.
+    """
+    shortest_s, longest_s = RECOUNT_S
+    if is_retested:  # a scheduled run ends soon, and the next one knows only what was reported
+        return shortest_s
+    return min(max((wall - failure.opened_wall) / 10, shortest_s), longest_s)
+
+
+def is_outdated(reported: FailureRecord, failure: FailureRecord, wall: float, is_retested: bool) -> bool:
+    """Return True if the counts have changed since `reported`, and it is time for another update."""
+    if wall - reported.counted_wall < recount_s(failure, wall, is_retested):
+        return False
+    # A change of these two fields alone needs no event.
+    return replace(failure, counted_wall=reported.counted_wall, measured=reported.measured) != reported
+
+
 def _findings(failure: FailureRecord) -> dict[str, object]:
     """Return the values whose change is reported at once, by their names in the text."""
     return {
@@ -37,7 +64,8 @@ def _findings(failure: FailureRecord) -> dict[str, object]:
         "nodes": ", ".join(scope_nodes(failure.scope)),
         "down": ", ".join([*failure.down_shards, *failure.down_nodes]),
         "doubt": ", ".join(rule.doubt.value for rule in failure.scope.rules if rule.doubt),
-        "pattern": failure.pattern,
+        "pattern": failure.pattern and _pattern_text(failure.pattern),
+        "connections break at": failure.session_age_s and f"{failure.session_age_s:.0f} s",
         "looked up": has_lookups(failure),
         "deployed": ", ".join(sorted({deploy.build for deploy in failure.deploys})),
         "gone": ", ".join(failure.withdrawn_builds),
@@ -49,6 +77,14 @@ def _findings(failure: FailureRecord) -> dict[str, object]:
         "resolves at": failure.recovering and failure.recovering.resolves_wall,
         "escalations": failure.escalations,
     }
+
+
+def _pattern_text(pattern: Pattern) -> str:
+    """Return words such as `split, a b | c, history incomplete`."""
+    groups = " | ".join(" ".join(group) for group in pattern.groups if group)
+    history = "history incomplete" if pattern.is_history_incomplete else ""
+    confining = " ".join(("confined by", *pattern.confining_nodes)) if pattern.confining_nodes else ""
+    return ", ".join(filter(None, (pattern.form.value, groups, history, confining)))
 
 
 def _rollout_text(failure: FailureRecord) -> str:

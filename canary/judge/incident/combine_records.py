@@ -40,7 +40,7 @@ from canary.events import (
     Rule,
     Scope,
 )
-from canary.judge.incident.ending.course import with_course
+from canary.judge.incident.course.phases import with_course
 from canary.judge.place.network import common_evidence
 from canary.judge.place.scope import PROPERTIES, node_names
 from canary.judge.share.sums import combined_results
@@ -95,6 +95,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "restarting": lambda records: _all_nodes(record.restarting for record in records.present),
     "coverage": lambda records: _smallest_coverage(records.present),
     "people": lambda records: next((record.people for record in records.present if record.people), None),
+    "session_age_s": lambda records: next(filter(None, (one.session_age_s for one in records.present)), None),
     # Which deploys and builds are suspected
     "deploys": lambda records: first_deploys(records.all),
     "rollout": lambda records: _likeliest_rollout(records.all),

@@ -10,8 +10,7 @@ The decision needs the single trials, which only the judge has. So the judge cou
 `Incident.escalations`, and `canary.outputs.news` decides from that count whether to page again.
 """
 
-from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import NamedTuple
 
@@ -19,6 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import FailureRecord, Kind, Rate, Rule, severity_of
+from canary.judge.record.outline import Outline
 from canary.judge.record.rates import NEARLY_ALL
 
 FIRST_PAGE_S = 30.0
@@ -85,143 +85,130 @@ class _Sample(NamedTuple):
     share: float
 
 
-class _RecentShares:
-    """The shares of failed deliveries, as far back as `FAR_MORE_S` needs."""
+class Escalation(Struct, frozen=True, gc=False):
+    """The answer of `escalate`: how often the failure has paged again, and what the last page covers."""
 
-    def __init__(self) -> None:
-        self._samples = deque[_Sample]()
+    count: int
+    paged_at: float
+    covered: Harm
+    suffered: Harm
+    """The gravest kind, and all shards that were down, so far."""
+    covers_share: bool = False
+    """False until a share is known. A page can come before that."""
+    is_carried: bool = False
+    """True if an earlier run has measured the covered share."""
+    shares: tuple[_Sample, ...] = ()
+    """The shares since the last page, as far back as `FAR_MORE_S` needs."""
 
-    def add(self, share: float, now: float) -> None:
-        samples = self._samples
-        samples.append(_Sample(now, share))
-        while len(samples) > 1 and now >= samples[1].at + FAR_MORE_S:
-            samples.popleft()
-
-    def lasting(self, now: float) -> float:
-        """Return the lowest share of the last `FAR_MORE_S`, or 0 until so much time is recorded."""
-        if now < self._samples[0].at + FAR_MORE_S:
-            return 0.0
-        return min(sample.share for sample in self._samples)
-
-
-class _CoveringPage:
-    """The last page, and the shares that have failed since. An escalation replaces it."""
-
-    def __init__(self, at: float, covered: Harm) -> None:
-        self.at = at
-        self.covered = covered
-        self.covers_share = False
-        """True once `cover_share` was called. A page can come before its share is known."""
-        self.is_carried = False
-        """True if an earlier run has measured its share."""
-        self.shares_since = _RecentShares()
-
-    def cover_share(self, share: float) -> None:
-        self.covered = replace(self.covered, share=share, is_total=share >= NEARLY_ALL)
-        self.covers_share = True
-
-    def cover_down(self, shards: frozenset[str]) -> None:
-        self.covered = replace(self.covered, down_shards=shards)
-
-    def cover_severity(self, severity: int) -> None:
-        self.covered = replace(self.covered, severity=max(self.covered.severity, severity))
-
-
-class HarmMeter:
-    """Measures the harm of one failure, and how much of it the last page covers.
-
-    At each evaluation, call `note_down`, `note_kind` and `note_share`, and then `take_escalation`. Each of
-    the three adds to the present harm. It also adds to the covered harm if its finding belongs to the page.
-
-    Args:
-        failure: the record at the opening, or that of an earlier run. The last page covers its harm.
-        paged_at: when it has paged last.
-        delivered_at: when each shard last delivered a message. The caller keeps it up to date.
-    """
-
-    def __init__(self, failure: FailureRecord, paged_at: float, delivered_at: Mapping[str, float]) -> None:
-        self._delivered_at = delivered_at
+    @staticmethod
+    def at_first_page(failure: FailureRecord, wall_offset_s: float) -> "Escalation":
+        """Return the state of a new failure, or of one of an earlier run. The last page covers its harm."""
         down = frozenset(failure.down_shards).union(*(episode.down_shards for episode in failure.episodes))
-        self._present = Harm(failure.severity, down)
-        """The harm that this evaluation has found. Its severity and its shards only grow."""
-        self._share: float | None = None
-        """The share that fails at this evaluation, if it is known."""
-        self._page = _CoveringPage(paged_at, self._present)
-        if failure.worst.total > 0:  # an earlier run has measured it
-            self._page.is_carried = True
-            self._page.cover_share(failure.worst.share)
+        harm = Harm(failure.severity, down)
+        state = Escalation(failure.escalations, failure.opened_wall - wall_offset_s, harm, harm)
+        # The share of the first seconds lags. After a restart in that time, this run measures that of the
+        # page.
+        is_young = failure.counted_wall < failure.opened_wall + FIRST_PAGE_S and not failure.spans_runs
+        if is_young and failure.counted_wall:
+            return replace(state, paged_at=inf)
+        return (
+            replace(_covering(state, failure.worst.share), is_carried=True) if failure.worst.total else state
+        )
 
-    def is_total(self, failure: FailureRecord) -> bool:
+    def has_paged_as_total(self, outline: Outline, current: Rate) -> bool:
         """Return True if nothing works, and a page has stated that."""
-        paged_as_down = self._page.covered.down_shards.intersection(failure.down_shards)
-        if paged_as_down.issuperset(failure.shards):
+        if self.covered.down_shards.intersection(outline.down_shards).issuperset(outline.shards):
             return True
-        return self._page.covered.is_total and failure.current.share >= NEARLY_ALL
+        return self.covered.is_total and current.share >= NEARLY_ALL
 
-    def note_down(self, shards: Sequence[str], now: float) -> None:
-        """Note the shards to which no client can connect."""
-        further = set(shards) - self._present.down_shards
-        if not further:
-            return
-        down = self._present.down_shards | further
-        severity = self._present.severity
-        self._present = Harm(max(severity, severity_of(Kind.DETACHED)), down)
-        # With the severity 0, the page was only about a chat that hinders its users. It covers no outage.
-        has_just_paged = severity > 0 and now <= self._page.at + SAME_OUTAGE_S
-        if has_just_paged and not self._has_delivered(further):  # see `SAME_OUTAGE_S`
-            self._page.cover_down(down)
 
-    def note_kind(self, kind: Kind, after_onset_s: float) -> None:
-        """Note a present kind of failure, which began so long after the onset."""
-        self._present = replace(self._present, severity=max(self._present.severity, severity_of(kind)))
-        if after_onset_s < FIRST_PAGE_S:
-            self._page.cover_severity(severity_of(kind))
+class Suffering(NamedTuple):
+    """What one pass has found about the harm of a failure that goes on."""
 
-    def note_share(self, failure: FailureRecord, is_own: bool, now: float) -> None:
-        """Note the share of deliveries that fails now, `failure.current`.
+    down_shards: frozenset[str]
+    """The shards to which no client can connect."""
+    is_down_steadily: bool
+    """False in the first seconds of that. The last moments of a failure often look graver."""
+    kinds: Mapping[Kind, float]
+    """The present kinds of failure that count, and how long after the onset each began."""
+    current: Rate
+    """The share of the deliveries that fail now."""
+    is_own_share: bool
+    """False if `current` counts the failures of other incidents too, and so cannot escalate this one."""
+    delivered_at: Mapping[str, float]
+    """When each shard last delivered a message."""
+    is_by_same_network: bool = False
+    """True if a bad network explains it, as before. Chance then decides whether a lost packet delays a
+    message or ends a session."""
 
-        If `is_own` is False, it counts the failures of other incidents too, and so cannot escalate this one.
-        """
-        if failure.down_shards:  # `note_down` decides whether that escalates
-            self._share = 1.0
-            self._page.cover_share(1.0)
-            return
-        if not failure.current.total:  # the share is not known
-            return
-        share = self._share = failure.current.share
-        if not self._page.covers_share:
-            # The first share after a page belongs to it. If it comes late, no delivery failed at the page.
-            follows_page = now <= self._page.at + FIRST_PAGE_S
-            self._page.cover_share(share if follows_page else 0.0)
-        if is_own:
-            self._note_own_share(failure.current, now)
 
-    def _note_own_share(self, current: Rate, now: float) -> None:
-        """Count the share as present harm, unless the failure was total at the last page already."""
-        share = current.share
-        self._page.shares_since.add(share, now)
-        all_shards = self._delivered_at.keys()
-        if not self._page.is_carried and not self._has_delivered(all_shards):
-            # Nothing has arrived since the last page, so the failure was total then already. The share grows
-            # only because its measurement lags.
-            self._page.cover_share(max(share, self._page.covered.share))
-            return
-        lasting_share = self._page.shares_since.lasting(now)
-        # A few deliveries may all fail by chance, for example if they are all large; see `TOTAL_MIN`.
-        trusted_share = share if current.total >= TOTAL_MIN else lasting_share
-        self._present = replace(self._present, share=lasting_share, is_total=trusted_share >= NEARLY_ALL)
+def escalate(found: Suffering, before: Escalation, now: float) -> Escalation:
+    """Return the state after one more pass. After an escalation, the present harm counts as paged."""
+    state = replace(before, paged_at=min(before.paged_at, now))
+    state = _with_kinds(found, _with_outage(found, state, now))
+    state, harm = _with_share(found, state, now)
+    if not is_escalation(state.covered, harm):
+        return state
+    paged = Escalation(state.count + (not found.is_by_same_network), now, state.suffered, state.suffered)
+    if found.down_shards:
+        return _covering(paged, 1.0)
+    return _covering(paged, found.current.share) if found.current.total else paged
 
-    def take_escalation(self, now: float) -> bool:
-        """End the evaluation. If it returns True, the present harm counts as paged from now on."""
-        has_escalated = is_escalation(self._page.covered, self._present)
-        self._present = Harm(self._present.severity, self._present.down_shards)  # the share is measured anew
-        if has_escalated:
-            self._page = _CoveringPage(now, self._present)
-            if self._share is not None:
-                self._page.cover_share(self._share)
-        self._share = None
-        return has_escalated
 
-    def _has_delivered(self, shards: Iterable[str]) -> bool:
-        """Return True if one of these shards has delivered a message since the last page."""
-        return any(self._delivered_at.get(shard, -inf) > self._page.at for shard in shards)
+def _covering(state: Escalation, share: float) -> Escalation:
+    covered = replace(state.covered, share=share, is_total=share >= NEARLY_ALL)
+    return replace(state, covered=covered, covers_share=True)
+
+
+def _has_delivered(found: Suffering, shards: Iterable[str], since_at: float) -> bool:
+    return any(found.delivered_at.get(shard, -inf) > since_at for shard in shards)
+
+
+def _with_outage(found: Suffering, state: Escalation, now: float) -> Escalation:
+    further = found.down_shards - state.suffered.down_shards
+    if not further or not found.is_down_steadily:
+        return state
+    down, severity = state.suffered.down_shards | further, state.suffered.severity
+    covered = state.covered
+    # With the severity 0, the page was only about a chat that hinders its users. It covers no outage.
+    has_just_paged = severity > 0 and now <= state.paged_at + SAME_OUTAGE_S
+    if has_just_paged and not _has_delivered(found, further, state.paged_at):  # see `SAME_OUTAGE_S`
+        covered = replace(covered, down_shards=down)
+    return replace(state, covered=covered, suffered=Harm(max(severity, severity_of(Kind.DETACHED)), down))
+
+
+def _with_kinds(found: Suffering, state: Escalation) -> Escalation:
+    first_kinds = [kind for kind, after_onset_s in found.kinds.items() if after_onset_s < FIRST_PAGE_S]
+    covered = replace(state.covered, severity=max([state.covered.severity, *map(severity_of, first_kinds)]))
+    suffered = replace(
+        state.suffered, severity=max([state.suffered.severity, *map(severity_of, found.kinds)])
+    )
+    return replace(state, covered=covered, suffered=suffered)
+
+
+def _with_share(found: Suffering, state: Escalation, now: float) -> tuple[Escalation, Harm]:
+    """Return the state with the present share, and the present harm."""
+    if found.down_shards:  # `_with_outage` decides whether that escalates
+        return _covering(state, 1.0), state.suffered
+    if not found.current.total:  # the share is not known
+        return state, state.suffered
+    share = found.current.share
+    if not state.covers_share:
+        # The first share after a page belongs to it. If it comes late, no delivery failed at the page.
+        state = _covering(state, share if now <= state.paged_at + FIRST_PAGE_S else 0.0)
+    if not found.is_own_share:
+        return state, state.suffered
+
+    shares = (*state.shares, _Sample(now, share))
+    while len(shares) > 1 and now >= shares[1].at + FAR_MORE_S:
+        shares = shares[1:]
+    state = replace(state, shares=shares)
+    if not state.is_carried and not _has_delivered(found, found.delivered_at, state.paged_at):
+        # Nothing has arrived since the last page, so the failure was total then already. The share grows only
+        # because its measurement lags.
+        return _covering(state, max(share, state.covered.share)), state.suffered
+
+    lasting_share = min(sample.share for sample in shares) if now >= shares[0].at + FAR_MORE_S else 0.0
+    # A few deliveries may all fail by chance, for example if they are all large; see `TOTAL_MIN`.
+    trusted_share = share if found.current.total >= TOTAL_MIN else lasting_share
+    return state, replace(state.suffered, share=lasting_share, is_total=trusted_share >= NEARLY_ALL)

@@ -4,8 +4,8 @@ The `Owner` has one `FailureGroup` for each open incident, with at most one fail
 heartbeats count as the function `TEXT`. One failure *leads*: it gives the alert its kind and place. A failure
 of text is *replaced* by one with `users` if it turns out to follow certain accounts.
 
-A *fault* is a failure in the form that `cause.py` compares. A *recount* is an event without news, which only
-updates the counts.
+A *fault* is a failure in the form that `cause/rule.py` compares. A *recount* is an event without news, which
+only updates the counts.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,11 +22,12 @@ from canary.events import (
     Rate,
 )
 from canary.functions import TEXT, Function
-from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
+from canary.judge.incident.cause.faults import fault_of
+from canary.judge.incident.cause.rule import begin_together, follows_accounts, have_one_cause
+from canary.judge.incident.changes import RECOUNTED
 from canary.judge.incident.combine_records import first_deploys
-from canary.judge.incident.ending.course import RECOUNTED, with_course
+from canary.judge.incident.course.phases import with_course
 from canary.judge.incident.escalation import Harm, is_escalation
-from canary.judge.incident.fault_of_record import fault_of
 from canary.judge.place.network import is_same_network_fault
 
 
@@ -174,7 +175,7 @@ class FailureGroup:
         is_only_failure = self.failures.keys() == {failure.id}
         if is_only_failure and not failure.users:  # its judge has measured all the harm
             return failure.escalations > self.failures[failure.id].escalations
-        if self.reported and is_same_network_fault(self.reported, failure):
+        if self.reported and is_same_network_fault(self.reported.path, failure.path):
             return False
         return is_escalation(self._paged_harm(), self._added_harm(failure))
 

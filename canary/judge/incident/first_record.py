@@ -5,7 +5,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import Alarm, FailureRecord, IncidentId, Kind, Rate, Scope
-from canary.judge.incident.cause import BY_ORACLES
+from canary.judge.incident.cause.faults import BY_ORACLES
 from canary.judge.incident.changes import has_lookups
 from canary.judge.incident_ids import NewId
 

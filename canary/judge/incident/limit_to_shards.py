@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from canary.events import AnyRecord, Conjunction, Incident, NodeRollout, Rate, Rule
 from canary.judge.incident.combine_records import combined
-from canary.judge.incident.ending.phases import as_resolved
+from canary.judge.incident.course.phases import as_resolved
 
 
 def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:

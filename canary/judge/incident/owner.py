@@ -29,7 +29,7 @@ from canary.events.fleet_memory import FleetMemory
 from canary.functions import TEXT, Function
 from canary.judge.bugs import OnBug
 from canary.judge.incident.carry_over import continued_parts
-from canary.judge.incident.ending.course import recount_s
+from canary.judge.incident.changes import recount_s
 from canary.judge.incident.failure_group import FailureGroup
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident_ids import DistinctIds, NewId

@@ -1,4 +1,4 @@
-"""Failures without a diagnosis: they page and end while a bug keeps `Incidents` from working.
+"""Failures without a diagnosis: they page and end while a bug keeps `Diagnosis` from working.
 
 The `Pager` gets such a *plain* failure in two ways:
 
@@ -29,11 +29,10 @@ from canary.events import (
     Route,
     Trial,
 )
-from canary.judge.incident.cause import may_belong
-from canary.judge.incident.ending.course import RELAPSE
-from canary.judge.incident.ending.phases import as_failing, as_resolved
-from canary.judge.incident.ending.recovery import Recovery, tolerated_share
+from canary.judge.incident.cause.rule import may_belong
+from canary.judge.incident.course.phases import RELAPSE, as_failing, as_resolved
 from canary.judge.incident.first_record import alarm_kind_of, alarm_text, blank_failure, with_alarm
+from canary.judge.incident.symptoms.recovery import Recovery, tolerated_share
 from canary.judge.incident_ids import NewId
 from canary.judge.place.scope import carried_loss
 
@@ -54,7 +53,7 @@ class _PlainSymptom:
         self._learns_places = not routes
         self._counted_at = -inf
         """When the last result that has counted was due."""
-        self.recovery = Recovery(tolerated_share(kind, detection), loss, strict=kind is not Kind.LATE)
+        self.recovery = Recovery(tolerated_share(kind, detection), loss, is_strict=kind is not Kind.LATE)
 
     def observe(self, event: Outcome | Trial) -> None:
         has_failed = _shows(event, self._kind)
@@ -65,11 +64,17 @@ class _PlainSymptom:
         if has_failed is None or is_elsewhere:
             return
         if has_failed or event.due_at != self._counted_at:  # the arrivals of one heartbeat count once
-            self.recovery.add_result(has_failed)
+            self.recovery = self.recovery.after_failure() if has_failed else self.recovery.after_success()
         self._counted_at = event.due_at
         if has_failed:
-            self.recovery.restart_quiet_time(event.due_at)
+            self.recovery = self.recovery.quiet_from(event.due_at)
             self.last_at = max(self.last_at, event.due_at)
+
+    def is_over(self, now: float, hold_s: float) -> bool:
+        """Return True if it is over. The first call begins the quiet time, unless a failure has."""
+        if self.recovery.quiet_from_at == inf:
+            self.recovery = self.recovery.quiet_from(now)
+        return self.recovery.is_over(now, hold_s)
 
     def _place(self, route: Route) -> Route | str:
         """Return the route, or for a lookup only the canary that asks."""
@@ -170,7 +175,7 @@ class PlainFailures:
             recorded_wall = failure.last_failure_wall or failure.counted_wall
             last_wall = max(recorded_wall, *(symptom.last_at + self._wall_offset_s for symptom in symptoms))
             present = replace(failure, last_failure_wall=last_wall)
-            are_over = [symptom.recovery.quiet_s_if_over(now, hold_s) is not None for symptom in symptoms]
+            are_over = [symptom.is_over(now, hold_s) for symptom in symptoms]
             if all(are_over):
                 yield (
                     as_resolved(present, now + self._wall_offset_s),

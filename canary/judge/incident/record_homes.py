@@ -19,9 +19,9 @@ from canary.events import (
     FailureRecord,
     IncidentId,
 )
-from canary.judge.incident.cause import have_one_cause
-from canary.judge.incident.ending.phases import as_resolved
-from canary.judge.incident.fault_of_record import fault_of
+from canary.judge.incident.cause.faults import fault_of
+from canary.judge.incident.cause.rule import have_one_cause
+from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.limit_to_shards import without_other_shards
 
 ENDED_MAX = 5

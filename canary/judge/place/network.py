@@ -34,6 +34,7 @@ from canary.events import (
     Rate,
 )
 from canary.judge.place.scope import conditions
+from canary.judge.record.outline import Outline
 
 LATEST = 3
 """So many measurements stand for the present."""
@@ -59,7 +60,7 @@ class PathWindow:
     """A failure, and the measurements of one of its shards at that time. There is at least one."""
 
     def __init__(
-        self, failure: FailureRecord, measured: Sequence[PathMeasured], usual_s: float, is_balanced: bool
+        self, failure: Outline, measured: Sequence[PathMeasured], usual_s: float, is_balanced: bool
     ) -> None:
         self._failure = failure
         self._measured = measured
@@ -260,12 +261,12 @@ class Paths:
         is_single_canary = {key for key, _ in place} in ({"sender"}, {"receiver"})
         return is_stuck and is_single_canary
 
-    def evidence(self, failure: FailureRecord, earlier: PathEvidence | None) -> PathEvidence | None:
+    def evidence(self, failure: Outline, earlier: PathEvidence | None) -> PathEvidence | None:
         """Return what the paths show about an incident, or None if they show nothing or its shards disagree.
 
         `earlier` is the previous result. It stays once the failure has stopped, or without new measurements.
         """
-        if not {failure.kind, *failure.also} <= BY_A_NETWORK or failure.node_ticket:
+        if not {failure.kind, *failure.also} <= BY_A_NETWORK:
             return None
         if self._shards_without_nodes.intersection(failure.shards):
             return None
@@ -279,9 +280,7 @@ class Paths:
                 return None
         return first
 
-    def _of_shard(
-        self, shard: str, failure: FailureRecord, earlier: PathEvidence | None
-    ) -> PathEvidence | None:
+    def _of_shard(self, shard: str, failure: Outline, earlier: PathEvidence | None) -> PathEvidence | None:
         onset_at = failure.onset_wall - self._wall_offset_s
         last_at = (failure.last_failure_wall or failure.opened_wall) - self._wall_offset_s
         measured = self._between(shard, max(onset_at, last_at - BEFORE_S), last_at + AFTER_S)
@@ -309,15 +308,15 @@ class Paths:
         return [measurement for measurement in self._measured[shard] if after_at < measurement.at <= until_at]
 
 
-def is_same_network_fault(before: FailureRecord, after: FailureRecord) -> bool:
+def is_same_network_fault(before: PathEvidence | None, after: PathEvidence | None) -> bool:
     """Return True if a bad network explains both states, and has not failed completely in between.
 
     That is no escalation: chance decides whether a lost packet delays a message or ends a session.
     """
-    if not (before.network_cause and after.network_cause):
+    if not (before and before.points_to_network and after and after.points_to_network):
         return False
-    was_unreachable = before.network_cause.finding is PathFinding.UNREACHABLE
-    is_unreachable = after.network_cause.finding is PathFinding.UNREACHABLE
+    was_unreachable = before.finding is PathFinding.UNREACHABLE
+    is_unreachable = after.finding is PathFinding.UNREACHABLE
     return was_unreachable or not is_unreachable
 
 

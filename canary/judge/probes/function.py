@@ -53,7 +53,7 @@ from canary.events import (
     Unanswered,
 )
 from canary.judge.batches import Batch, flat
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.diagnosis import Diagnosis
 from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
@@ -144,7 +144,7 @@ class FunctionWatch:
             carried=self._translation.carried,
             weights=PROBE_WEIGHTS,
             make_diagnosis=partial(
-                Incidents,
+                Diagnosis,
                 kept=KEPT,
                 has_extra_trials=self._pace.can_prove,
                 min_nodes={group.shard: config.shard(group.shard).min_nodes},

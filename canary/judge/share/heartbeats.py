@@ -15,10 +15,11 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from canary.config import Heartbeats
-from canary.events import UNACCEPTED, Aspect, Excuse, FailureRecord, Kind, Live, Route, Verdict
+from canary.events import UNACCEPTED, Aspect, Excuse, Kind, Live, Route, Verdict
 from canary.judge.availability import period_at
 from canary.judge.crossings import Crossings
 from canary.judge.record.history import TrialHistory
+from canary.judge.record.outline import Outline
 from canary.judge.record.trial_record import TrialRecord
 from canary.judge.share.rows import Result, count_affected
 from canary.judge.timeline import Gap, Timeline
@@ -171,7 +172,7 @@ def result_of(record: TrialRecord, kind: Kind | None, is_slow: bool = False) -> 
     )
 
 
-def due_deliveries(tests: HeartbeatTests, failure: FailureRecord, from_at: float) -> list[Result]:
+def due_deliveries(tests: HeartbeatTests, failure: Outline, from_at: float) -> list[Result]:
     """Return the deliveries of heartbeats that were due from this time on.
 
     Failed sends and lost sessions count only once the failure has their alarm, because they may be a restart.
@@ -215,7 +216,7 @@ def _skipped_deliveries(
     return results
 
 
-def probe_results(tests: HeartbeatTests, failure: FailureRecord, from_at: float) -> list[Result]:
+def probe_results(tests: HeartbeatTests, failure: Outline, from_at: float) -> list[Result]:
     """Return a test for each user that had to see the result of a probe. A wrong result has failed too.
 
     For a leak, each outsider counts instead, because the members only prove that the message was sent.

@@ -28,6 +28,7 @@ from canary.events import (
     ShardResults,
 )
 from canary.judge.record.history import TrialHistory
+from canary.judge.record.outline import Outline
 from canary.judge.share.heartbeats import (
     PROBE_ROUND_S,
     HeartbeatTests,
@@ -68,7 +69,7 @@ class ShareSources:
     )
     """By shard, the builds whose removal has ended a failure."""
 
-    def note_gone_builds(self, failure: FailureRecord) -> None:
+    def note_gone_builds(self, failure: Outline) -> None:
         """Remember the builds with whose removal a failure has stopped. Later failures list them too."""
         gone = failure.recovering.gone_builds if failure.recovering else ()
         for shard in failure.shards:
@@ -112,8 +113,8 @@ def first_share(carried: FailureRecord | None) -> Share:
 
 def measure(
     sources: ShareSources,
-    failure: FailureRecord,
-    others: Sequence[FailureRecord],
+    failure: Outline,
+    others: Sequence[Outline],
     before: Share,
     changed_at: float,
     now: float,
@@ -141,8 +142,8 @@ def measure(
 
 def rows_beside(
     sources: ShareSources,
-    failure: FailureRecord,
-    others: Sequence[FailureRecord],
+    failure: Outline,
+    others: Sequence[Outline],
     before: Sequence[ShardResults],
     now: float,
 ) -> tuple[ShardResults, ...]:
@@ -187,8 +188,8 @@ def _with_rows(sources: ShareSources, readings: Sequence[Reading], before: Share
 
 def _reading(
     sources: ShareSources,
-    failure: FailureRecord,
-    others: Sequence[FailureRecord],
+    failure: Outline,
+    others: Sequence[Outline],
     shard: str,
     changed_at: float,
     now: float,
@@ -209,13 +210,11 @@ def _reading(
     return Reading(sources.tests(shard), failure, alarms, sources.tolerated_latency_s, changed_at, now)
 
 
-def _alarms_of(failure: FailureRecord) -> set[Kind]:
+def _alarms_of(failure: Outline) -> set[Kind]:
     return alarmed_kinds(failure) if isinstance(failure.subject, FailingDelivery) else set()
 
 
-def _late_probes_s(
-    sources: ShareSources, failure: FailureRecord, last_s: float | None, now: float
-) -> float | None:
+def _late_probes_s(sources: ShareSources, failure: Outline, last_s: float | None, now: float) -> float | None:
     """Return the median latency of the late probes, or None if the function is not merely slow.
 
     A probe that has missed its deadline is one of these:
@@ -238,7 +237,7 @@ def _late_probes_s(
     return median_s if len(late_s) >= len(missing) else None
 
 
-def _slow_read_s(failure: FailureRecord, measured: Iterable[ShardResults]) -> float | None:
+def _slow_read_s(failure: Outline, measured: Iterable[ShardResults]) -> float | None:
     """Return the latency of reads, if the failure is that they are slow."""
     if failure.kind is not Kind.UNREADABLE:
         return None

@@ -17,7 +17,8 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import Activity, FailureRecord, Kind, ResultRow
+from canary.events import Activity, Kind, ResultRow
+from canary.judge.record.outline import Outline
 from canary.judge.share.heartbeats import HeartbeatTests
 from canary.judge.share.rows import ACTIVITIES, Alarms, Result, count_affected
 from canary.judge.share.window import (
@@ -46,7 +47,7 @@ class Reading:
     def __init__(
         self,
         tests: HeartbeatTests,
-        failure: FailureRecord,
+        failure: Outline,
         alarms: Alarms,
         tolerated_s: float,
         changed_at: float,

@@ -33,6 +33,7 @@ from canary.events import (
     RowState,
 )
 from canary.judge.place.evident import Path, common_node
+from canary.judge.record.outline import Outline
 from canary.judge.record.rates import rates_of
 from canary.judge.share.leading import IRREVERSIBLE, harm_within_row
 
@@ -151,7 +152,7 @@ def counted_kinds(row: ResultRow) -> Set[Kind]:
     return NOT_IN_TIME if row.kind in NOT_IN_TIME else {row.kind}
 
 
-def alarmed_kinds(incident: FailureRecord) -> set[Kind]:
+def alarmed_kinds(incident: FailureRecord | Outline) -> set[Kind]:
     """Return the kinds of failure of an incident for which a measured row has the alarm.
 
     Kinds that lookups find (`Aspect.LOOK`), such as `LOST`, are left out: the incident has its own counts for

@@ -12,8 +12,9 @@ failure cannot name it. This module names it instead:
 from collections.abc import Collection
 from math import inf
 
-from canary.events import UNKNOWN, CanaryName, ErrorClass, FailureRecord, LostNode, Outage
+from canary.events import UNKNOWN, CanaryName, ErrorClass, LostNode, Outage
 from canary.judge.place.evident import nodes_in
+from canary.judge.record.outline import Outline
 from canary.judge.timeline.timeline import Gap, Timeline
 from canary.judge.turns import SPREAD_S
 
@@ -75,7 +76,7 @@ def returning(timeline: Timeline, shards: Collection[str], since_at: float) -> s
     return {name for name, at in absent.items() if since_at < at < inf}
 
 
-def were_just_reached(timeline: Timeline, failure: FailureRecord, period_s: float) -> bool:
+def were_just_reached(timeline: Timeline, failure: Outline, period_s: float) -> bool:
     """Return True if the nodes of a failure got their canaries too late for a test before its onset.
 
     The failure may then be older than its onset. With a period of 5 s, a node that got its first canary 3 s

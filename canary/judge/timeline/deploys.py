@@ -1,7 +1,7 @@
 """Finds the deploys that may have caused a failure, and which of their builds are gone again.
 
 A `Deploy` is the moment at which one node was first seen with another build: it replaces the build `was` by
-`build`. At each evaluation of an open incident, `incident/stages.py` stores the result of `deploys_of` in
+`build`. At each pass of an open incident, `incident/suspects.py` stores the result of `deploys_of` in
 `failure.deploys`, and then asks for `gone_builds`. A gone build is *cleared* if the failure has outlasted it,
 and else *withdrawn*. The failure lists both.
 
@@ -16,8 +16,9 @@ For example, a failure begins at 12:00 on nodes that all ran b1:
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 
-from canary.events import Deploy, FailureRecord
+from canary.events import Deploy
 from canary.judge.place.evident import nodes_in
+from canary.judge.record.outline import Outline
 from canary.judge.timeline.builds import NO_NAMES
 from canary.judge.timeline.timeline import Timeline
 
@@ -34,7 +35,7 @@ may have been under way while it was deployed."""
 ShardAndNode = tuple[str, str]
 
 
-def deploys_of(timeline: Timeline, failure: FailureRecord) -> tuple[Deploy, ...]:
+def deploys_of(timeline: Timeline, failure: Outline) -> tuple[Deploy, ...]:
     """Return the deploys that may have caused a failure, oldest first, at most two for each node.
 
     A node's *main* deploy is its last one before the onset, or the later one that brought it a suspect build.
@@ -53,7 +54,7 @@ def deploys_of(timeline: Timeline, failure: FailureRecord) -> tuple[Deploy, ...]
     return tuple(sorted([*main_deploys.values(), *second_deploys], key=attrgetter("wall")))
 
 
-def _last_before_onset(failure: FailureRecord, deploys: Sequence[Deploy]) -> dict[ShardAndNode, Deploy]:
+def _last_before_onset(failure: Outline, deploys: Sequence[Deploy]) -> dict[ShardAndNode, Deploy]:
     """Return the last deploy of each node shortly before the onset. `deploys` are oldest first."""
     by_node: dict[ShardAndNode, Deploy] = {}
     for deploy in deploys:
@@ -63,7 +64,7 @@ def _last_before_onset(failure: FailureRecord, deploys: Sequence[Deploy]) -> dic
 
 
 def _with_spread_of_suspects(
-    failure: FailureRecord, before_onset: Mapping[ShardAndNode, Deploy], deploys: Sequence[Deploy]
+    failure: Outline, before_onset: Mapping[ShardAndNode, Deploy], deploys: Sequence[Deploy]
 ) -> dict[ShardAndNode, Deploy]:
     """Return `before_onset`, with the later deploy that first brought a suspect build to each other node."""
     suspects = _suspect_builds(failure, before_onset.values())
@@ -77,7 +78,7 @@ def _with_spread_of_suspects(
     return by_node
 
 
-def _suspect_builds(failure: FailureRecord, before_onset: Collection[Deploy]) -> set[str]:
+def _suspect_builds(failure: Outline, before_onset: Collection[Deploy]) -> set[str]:
     """Return the last build that was deployed before the onset, and those that the scope names.
 
     A build of the scope is left out if it is an old one, which a deploy before the onset has replaced.
@@ -89,7 +90,7 @@ def _suspect_builds(failure: FailureRecord, before_onset: Collection[Deploy]) ->
 
 
 def _second_deploys(
-    failure: FailureRecord, main_deploys: Mapping[ShardAndNode, Deploy], deploys: Iterable[Deploy]
+    failure: Outline, main_deploys: Mapping[ShardAndNode, Deploy], deploys: Iterable[Deploy]
 ) -> Iterable[Deploy]:
     """Return for each node the last deploy after its main one that has brought a new build which fails too.
 
@@ -112,7 +113,7 @@ def _second_deploys(
     return by_node.values()
 
 
-def gone_builds(timeline: Timeline, failure: FailureRecord) -> tuple[str, ...]:
+def gone_builds(timeline: Timeline, failure: Outline) -> tuple[str, ...]:
     """Return the builds that may have caused a failure, and that no node of its shards runs any more."""
     running = {build for shard in failure.shards for build in timeline.builds.running(shard)}
     if not running or running & NO_NAMES:
@@ -127,7 +128,7 @@ def gone_builds(timeline: Timeline, failure: FailureRecord) -> tuple[str, ...]:
     return tuple(sorted(suspects - running - NO_NAMES))
 
 
-def _had_gone(timeline: Timeline, failure: FailureRecord, deploy: Deploy) -> bool:
+def _had_gone(timeline: Timeline, failure: Outline, deploy: Deploy) -> bool:
     """Return True if the node of a deploy had left before the failure began, and is not blamed for it."""
     lost = {node.name for results in failure.measured for node in results.lost_nodes}
     if deploy.node in lost | nodes_in(failure.scope):

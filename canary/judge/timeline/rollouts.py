@@ -2,7 +2,7 @@
 
 Most bad deploys change only a setting. `deploys.py` finds those that bring a new build.
 
-`incident/stages.py` calls `updated_rollout` at each evaluation of an open incident, and stores the result in
+`incident/suspects.py` calls `updated_rollout` at each pass of an open incident, and stores the result in
 `failure.rollout` for the next call. A `NodeRollout` goes through up to three states:
 
     found     nodes have changed shortly before the onset. Alerts state that as a fact
@@ -18,7 +18,8 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, FailureRecord, Kind, NodeChange, NodeEvent, NodeRollout
+from canary.events import UNKNOWN, Kind, NodeChange, NodeEvent, NodeRollout
+from canary.judge.record.outline import Outline
 from canary.judge.timeline.deploys import AFTER_S
 from canary.judge.timeline.timeline import Timeline
 
@@ -62,7 +63,7 @@ def replica_set_of(node: str) -> str:
 
 
 def updated_rollout(
-    timeline: Timeline, failure: FailureRecord, failed_paths: Collection[Path], period_s: float, now: float
+    timeline: Timeline, failure: Outline, failed_paths: Collection[Path], period_s: float, now: float
 ) -> NodeRollout | None:
     """Return the next state of `failure.rollout`, which may be from an earlier run. No argument is changed.
 
@@ -113,7 +114,7 @@ def _with_new_nodes(rollout: NodeRollout, starts: Sequence[NodeChange]) -> NodeR
     return replace(rollout, new_nodes=tuple(new_nodes)[-NODES_MAX:])
 
 
-def _is_to_blame(rollout: NodeRollout, failure: FailureRecord, failed_paths: Collection[Path]) -> bool:
+def _is_to_blame(rollout: NodeRollout, failure: Outline, failed_paths: Collection[Path]) -> bool:
     return uses_new_nodes(rollout, failed_paths) and not _is_one_bad_node(rollout, failure, failed_paths)
 
 
@@ -132,7 +133,7 @@ def uses_new_nodes(rollout: NodeRollout, paths: Collection[Path]) -> bool:
     return with_new > 0 and with_new >= NEW_SHARE * (with_new + without_new)
 
 
-def _is_one_bad_node(rollout: NodeRollout, failure: FailureRecord, failed_paths: Collection[Path]) -> bool:
+def _is_one_bad_node(rollout: NodeRollout, failure: Outline, failed_paths: Collection[Path]) -> bool:
     """Return True if one new node has a fault of its own, for which the rollout is not to blame.
 
     All new nodes had worked before the onset, and one of them is in every failed test. Other nodes with the
@@ -147,7 +148,7 @@ def _is_one_bad_node(rollout: NodeRollout, failure: FailureRecord, failed_paths:
     return have_worked and is_one_in_each_failure and has_nodes_with_same_settings
 
 
-def _has_new_build(timeline: Timeline, failure: FailureRecord, from_wall: float) -> bool:
+def _has_new_build(timeline: Timeline, failure: Outline, from_wall: float) -> bool:
     deploys = (
         deploy for deploy in (*failure.deploys, *timeline.builds.deploys) if deploy.shard in failure.shards
     )
@@ -156,13 +157,13 @@ def _has_new_build(timeline: Timeline, failure: FailureRecord, from_wall: float)
 
 
 def _possible_causes(
-    changes: Sequence[NodeChange], failure: FailureRecord, failed_paths: Collection[Path]
+    changes: Sequence[NodeChange], failure: Outline, failed_paths: Collection[Path]
 ) -> list[NodeChange]:
     failed_nodes = {node for path in failed_paths for node in path}
     return [change for change in changes if _may_be_cause(change, failure, failed_nodes)]
 
 
-def _may_be_cause(change: NodeChange, failure: FailureRecord, failed_nodes: Collection[str]) -> bool:
+def _may_be_cause(change: NodeChange, failure: Outline, failed_nodes: Collection[str]) -> bool:
     """Return True if a change was seen early enough to have caused the failure."""
     if change.event is NodeEvent.LEFT:  # a node that stops at the onset is the failure itself
         return change.wall <= failure.onset_wall - STOP_TO_FAILURE_S

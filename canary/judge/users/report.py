@@ -15,7 +15,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import CanaryName, FailingUsers, FailureRecord, Kind, Rate, Recovering, Rule, Scope
-from canary.judge.incident.ending.phases import as_failing, as_recovering, as_resolved, phase_of
+from canary.judge.incident.course.phases import as_failing, as_recovering, as_resolved, phase_of
 from canary.judge.incident.first_record import blank_failure
 from canary.judge.incident.owner import Owner
 from canary.judge.users.failed import FailedUser, FailedUsers

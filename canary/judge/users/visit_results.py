@@ -6,7 +6,7 @@
 from math import inf
 
 from canary.events import CanaryName, Visited
-from canary.judge.incident.error_texts import plain_words
+from canary.judge.incident.symptoms.naming import plain_words
 from canary.judge.users.canaries import CanaryAccounts
 from canary.judge.users.failed import FailedUsers, lacks_session
 from canary.judge.users.suspects import Suspect, SuspectAccounts

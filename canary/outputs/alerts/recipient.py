@@ -9,7 +9,7 @@ import trio
 from canary.backoff import backoff_s
 from canary.config import Secret
 from canary.events import Phase
-from canary.judge.incident.ending.phases import phase_of
+from canary.judge.incident.course.phases import phase_of
 from canary.judge.incident.limit_to_shards import continues
 from canary.outputs.alerts.attempt import SETTLED, AttemptResult
 from canary.outputs.alerts.fleet.link import FleetLink

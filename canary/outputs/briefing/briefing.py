@@ -34,7 +34,7 @@ from canary.events import (
 )
 from canary.functions import TEXT
 from canary.judge.coverage import vacancy_text
-from canary.judge.incident.ending.phases import phase_of
+from canary.judge.incident.course.phases import phase_of
 from canary.judge.place.incident_place import incident_place
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts

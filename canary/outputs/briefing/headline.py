@@ -51,6 +51,7 @@ from canary.outputs.text import time_text
 
 _DOUBTS = {
     Unobserved.MOVED: "the failing connections have ended, and new connections may be on other nodes",
+    Unobserved.UNTESTED: "canary could not repeat one of the tests that failed",
     Unobserved.RESTARTED: "canary has restarted, and can test only new connections",
 }
 

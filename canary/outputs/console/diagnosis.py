@@ -49,7 +49,7 @@ class CheckBriefing(Struct, frozen=True):
     """One test that shows the finding, and how to see more of it."""
 
 
-class Diagnosis(NamedTuple):
+class CheckDiagnosis(NamedTuple):
     briefing: CheckBriefing
     traces: Sequence[HeartbeatId] = ()
     """The heartbeats, or else the probe, that show the finding and have a trace."""
@@ -67,7 +67,7 @@ def diagnose(
     slowdowns: Sequence[Slowdown],
     scope: Scope | None,
     follow_up: FollowUp,
-) -> Diagnosis:
+) -> CheckDiagnosis:
     """Describe the gravest finding. `scope` is where heartbeats went missing, or None if that is unknown."""
     leading = leading_row(counted.rows)
     # A failure of text messages may explain those of the functions, so it has priority.
@@ -115,7 +115,7 @@ def _others_text(items: Sized) -> str:
 
 def _failed_text(
     result: SpotCheckResult, counted: SpotRows, kind: Kind, scope: Scope | None, follow_up: FollowUp
-) -> Diagnosis:
+) -> CheckDiagnosis:
     brief = failure_briefing(result, counted, kind, scope, follow_up)
     # The row for receive counts a heartbeat as missing, whatever its lookups have found.
     alike = MISSING if kind is Kind.UNDELIVERED else {kind}
@@ -135,7 +135,7 @@ def _failed_text(
     elif not next_step and not result.has_network:
         next_step = f"Next: check the address, and this machine's network. Then: {follow_up.again}"
     headline = ": ".join(filter(None, (names_text(counted.shards), f"{brief.headline}.")))
-    return Diagnosis(CheckBriefing(headline, next_step, brief.rows, brief.where, tuple(example)), traces)
+    return CheckDiagnosis(CheckBriefing(headline, next_step, brief.rows, brief.where, tuple(example)), traces)
 
 
 def _failed_calls(result: SpotCheckResult, kind: Kind, follow_up: FollowUp) -> Iterator[str]:
@@ -155,20 +155,22 @@ def _troubles_text(result: SpotCheckResult) -> str:
     return f"{name} has no session{_others_text(result.troubles)}: {one_line(result.troubles[name])}"
 
 
-def _failed_functions(failed: Sequence[CheckedFunction], counted: SpotRows, follow_up: FollowUp) -> Diagnosis:
+def _failed_functions(
+    failed: Sequence[CheckedFunction], counted: SpotRows, follow_up: FollowUp
+) -> CheckDiagnosis:
     first, *others = failed
     brief = function_briefing(first)
     headline = f"{brief.headline}." + (f" Also failing: {function_names_text(others)}." if others else "")
     traces = [] if first.probe in follow_up.untraced else [HeartbeatId(first.probe)]
     example = tuple(filter(None, (function_error_text(first), *map(follow_up.trace_text, traces))))
     rows = (*briefing_rows(counted.rows), *brief.rows)
-    return Diagnosis(CheckBriefing(headline, brief.next_step, rows, brief.where, example), traces, first)
+    return CheckDiagnosis(CheckBriefing(headline, brief.next_step, rows, brief.where, example), traces, first)
 
 
 # --- latency ---
 
 
-def _above_limit(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+def _above_limit(result: SpotCheckResult, follow_up: FollowUp) -> CheckDiagnosis:
     slowest = result.slowest[0]
     exceeded = [latency for latency in result.latencies if latency.is_exceeded]
     example = (
@@ -176,7 +178,7 @@ def _above_limit(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
         follow_up.trace_text(slowest.heartbeat),
     )
     traces = list(dict.fromkeys(settled.heartbeat for settled in result.slowest))
-    return Diagnosis(
+    return CheckDiagnosis(
         CheckBriefing(" ".join(map(limit_text, exceeded)), example=example), traces, latencies=exceeded
     )
 
@@ -206,22 +208,22 @@ def _slowdown_text(slowdown: Slowdown) -> str:
 # --- no failure ---
 
 
-def _working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+def _working_text(result: SpotCheckResult, follow_up: FollowUp) -> CheckDiagnosis:
     if unjudged := having(result.functions, FunctionState.UNJUDGED):
         first, *others = unjudged
         also = f" Nor could {function_names_text(others)}." if others else ""
         next_step = f"Next: check again, or choose other functions with --only: {follow_up.again}"
-        return Diagnosis(CheckBriefing(f"{function_text(first)}{also} Text messages arrive.", next_step))
+        return CheckDiagnosis(CheckBriefing(f"{function_text(first)}{also} Text messages arrive.", next_step))
     total = len(result.settled)
     texts = [f"Every delivery was in time ({total} of {total})."]
     if gap := next(iter(result.shortages), None):
         step = _coverage_step(result, gap, follow_up)
         brief = CheckBriefing(sentences(gap_text(gap), *texts), f"Next: {step[0].lower()}{step[1:]}")
-        return Diagnosis(brief, gap=gap)
+        return CheckDiagnosis(brief, gap=gap)
     if result.uncrossed:  # the receivers were on several nodes, but never at the same time
         headline = f"{NO_CROSSING.capitalize()} on {names_text(result.uncrossed)}."
         next_step = f"Next: check again: {follow_up.again}"
-        return Diagnosis(CheckBriefing(sentences(headline, *texts, ONE_NODE_HINT), next_step))
+        return CheckDiagnosis(CheckBriefing(sentences(headline, *texts, ONE_NODE_HINT), next_step))
     if result.gaps:
         texts.insert(0, f"{gaps_clause(result.gaps).capitalize()}.")
     elif result.lacks_pairs:
@@ -232,7 +234,7 @@ def _working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
         next_step = f"Next: give the test clients of {names_text(shared)} at least two accounts."
     if working := having(result.functions, FunctionState.OK):
         texts.append(f"All checked functions work ({len(working)}).")
-    return Diagnosis(CheckBriefing(sentences(*texts), next_step))
+    return CheckDiagnosis(CheckBriefing(sentences(*texts), next_step))
 
 
 def _coverage_step(result: SpotCheckResult, gap: NodeCoverage, follow_up: FollowUp) -> str:
@@ -245,41 +247,41 @@ def _coverage_step(result: SpotCheckResult, gap: NodeCoverage, follow_up: Follow
     return f"The test clients take turns; --heartbeats {beats} gives them more time. {remedy_text(gap)}"
 
 
-def _unjudged_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+def _unjudged_text(result: SpotCheckResult, follow_up: FollowUp) -> CheckDiagnosis:
     mend = f"Next: mend that, and check again: {follow_up.again}"
     if people := next(iter(result.people), None):
         headline = f"Nothing was sent in {names_text(people.rooms)}, because people there would be notified."
-        return Diagnosis(CheckBriefing(headline, f"Next: {PEOPLE_REMEDY}."))
+        return CheckDiagnosis(CheckBriefing(headline, f"Next: {PEOPLE_REMEDY}."))
     if result.troubles:
-        return Diagnosis(CheckBriefing(f"{_troubles_text(result)}.", mend))
+        return CheckDiagnosis(CheckBriefing(f"{_troubles_text(result)}.", mend))
     if result.is_interrupted:
-        return Diagnosis(CheckBriefing())
+        return CheckDiagnosis(CheckBriefing())
     if result.refusals:
         headline = f"Clients could not connect at first: {sessions_text(result.refusals)}."
-        return Diagnosis(
+        return CheckDiagnosis(
             CheckBriefing(headline, f"Next: if a node has restarted, check again: {follow_up.again}")
         )
     unknown = [latency for latency in result.latencies if latency.latency_ms is None]
     if unknown and result.judged == len(result.settled) and not result.skipped:
         headline = f"Every delivery was in time, but {limit_text(unknown[0])}"
         next_step = f"Next: leave out --heartbeats, or give at least {follow_up.heartbeats_min}."
-        return Diagnosis(CheckBriefing(headline, next_step), latencies=unknown[:1])
+        return CheckDiagnosis(CheckBriefing(headline, next_step), latencies=unknown[:1])
     cause = (
         f"this agent itself was at fault ({result.stalls[0].reason})"
         if result.stalls
         else result.excused_refusal
     )
     if cause:
-        return Diagnosis(CheckBriefing(f"Not everything could be tested: {one_line(cause)}.", mend))
+        return CheckDiagnosis(CheckBriefing(f"Not everything could be tested: {one_line(cause)}.", mend))
     if result.unready:
         headline = (
             f"Not everything could be tested: {result.unready[0]}{_others_text(result.unready)} was still "
             "waiting for its account, its channels or its connection."
         )
         next_step = f"Next: see whether the chat is slow to answer, and check again: {follow_up.again}"
-        return Diagnosis(CheckBriefing(headline, next_step))
+        return CheckDiagnosis(CheckBriefing(headline, next_step))
     next_step = f"Next: look at this machine's own network, and check again: {follow_up.again}"
-    return Diagnosis(CheckBriefing("Not everything could be tested.", next_step))
+    return CheckDiagnosis(CheckBriefing("Not everything could be tested.", next_step))
 
 
 def _interrupted_text(result: SpotCheckResult, expected: int) -> str:

@@ -51,13 +51,16 @@ def incident_text(
 
 
 def _reasons(incident: Incident) -> list[str]:
-    """Return why each place is named."""
+    """Return why each place is named, and why the incident has ended or is still open."""
     lines = []
     for rule in incident.scope.rules:
         if rule.basis:
             lines.append(f"Why {one_line(spell(rule.conjunctions[0]))}: {_basis_text(rule.basis)}")
     if down := ", ".join(map(one_line, incident.down_nodes)):
         lines.append(f"Why {down}: no test client could keep a connection there.")
+    if incident.course_reason:
+        state = "it is open" if incident.resolved_wall is None else "it ended"
+        lines.append(f"Why {state}: {one_line(incident.course_reason)}.")
     return lines
 
 

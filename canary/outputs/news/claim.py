@@ -8,7 +8,7 @@ Do not combine the agents' claims instead: the place must be found from the evid
 from msgspec import Struct
 
 from canary.events import Activity, Form, Incident, Kind, Pattern, Phase, ResultRow, RowState
-from canary.judge.incident.ending.phases import phase_of
+from canary.judge.incident.course.phases import phase_of
 from canary.judge.place.place import Place
 from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import is_down

@@ -24,7 +24,7 @@ from canary.journal.rows import SUMMED_NOTE, WINDOW_NOTE
 from canary.journal.sums.probes import probe_sums_between
 from canary.journal.sums.reading import sums_between
 from canary.journal.sums.stored import PROGRESS_NOTE
-from canary.judge.incident.ending.phases import phase_of
+from canary.judge.incident.course.phases import phase_of
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.ledger import Ledger
 from canary.plan import make_plan

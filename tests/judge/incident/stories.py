@@ -28,8 +28,9 @@ from canary.events import (
     Trial,
     Verdict,
 )
-from canary.judge.incident.incidents import FailureChanged, Incidents
-from canary.judge.incident.symptom import Symptom
+from canary.judge.incident.diagnosis import Diagnosis, FailureChanged
+from canary.judge.incident.symptoms.count import Symptom
+from canary.judge.incident.symptoms.counts import TrialCounts
 from canary.judge.place.network import Paths
 from canary.outputs.news.claim import claim_of
 from canary.outputs.news.differences import News, news_between
@@ -70,7 +71,7 @@ class Story:
 
     def __post_init__(self) -> None:
         numbers = count(1)
-        self.incidents = Incidents(
+        self.incidents = Diagnosis(
             Heartbeats(1, 5, 3),
             self.detection,
             OFFSET_S,
@@ -189,8 +190,12 @@ class Story:
         return self.changes[-1]
 
     def symptoms(self) -> dict[Kind, Symptom]:
-        (case,) = self.incidents._open
-        return case.symptoms
+        (failure,) = self.incidents._open
+        return failure.answers.symptoms
+
+    def counts(self, alarm: Kind) -> TrialCounts:
+        (failure,) = self.incidents._open
+        return failure.tallies[alarm].counts
 
     @property
     def incident(self) -> Incident:

@@ -20,9 +20,9 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.across_agents import AgentIncident, are_one_incident, merge_incidents
-from canary.judge.incident.cause import have_one_cause
+from canary.judge.incident.cause.faults import fault_of
+from canary.judge.incident.cause.rule import have_one_cause
 from canary.judge.incident.combine_records import FIELDS, combined
-from canary.judge.incident.fault_of_record import fault_of
 from canary.judge.place.scope import add_region
 from canary.outputs.briefing import briefing
 
@@ -342,7 +342,7 @@ def test_a_kind_of_message_is_not_named_if_another_agent_sees_all_kinds_fail_the
 
 
 def test_each_field_of_an_incident_has_a_rule_for_merging():
-    of_the_phase = {"has_paused", "unobserved", "recovering", "resolved_wall"}
+    of_the_phase = {"has_paused", "unobserved", "recovering", "resolved_wall", "course_reason"}
     times = {"onset_wall", "opened_wall", "last_failure_wall"}
     of_the_alert = {"id", "parts", "maintenance", "paged_wall", "escalations", "trace_region", "compared"}
     of_the_alert.add("traced_as")

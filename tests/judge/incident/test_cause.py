@@ -31,9 +31,9 @@ from canary.events import (
     Trial,
     Tried,
 )
-from canary.judge.incident.cause import TOGETHER_S, have_one_cause, is_within_outages
-from canary.judge.incident.faults import Fault, FaultPlace, place_of
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.cause.faults import Fault, FaultPlace, place_of
+from canary.judge.incident.cause.rule import TOGETHER_S, have_one_cause, is_within_outages
+from canary.judge.incident.diagnosis import Diagnosis
 from canary.judge.place.network import Paths
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.support.places import (
@@ -297,7 +297,7 @@ def test_an_open_incident_of_an_earlier_version_that_holds_two_faults_continues_
 
 def test_incidents_that_open_in_the_same_second_have_different_ids() -> None:
     failed = {"us": Kind.REJECTED, "sg": Kind.UNACKED}
-    incidents = Incidents(Heartbeats(), Detection(), 0.0, lambda wall: IncidentId(str(int(wall))))
+    incidents = Diagnosis(Heartbeats(), Detection(), 0.0, lambda wall: IncidentId(str(int(wall))))
     changes = []
     for shard, kind in failed.items():
         for route, labels in alone(both_regions_per_node(), rollout(0)).items():

@@ -25,8 +25,7 @@ from canary.events import (
     Scope,
     Trial,
 )
-from canary.judge.incident.lookup_results import MISSING_MAX
-from canary.judge.incident.trial_counts import CELLS_MAX
+from canary.judge.incident.symptoms.counts import CELLS_MAX, MISSING_MAX
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.support.golden import assert_golden
 from tests.support.places import (
@@ -284,7 +283,7 @@ def test_an_altered_arrival_is_counted_once(after: bool) -> None:
     story.now = 6
     story.incidents.advance(6.0)
     (case,) = story.incidents._open
-    assert case.failure.scope.rules == (Rule(((),), Rate(4, 4)),)
+    assert case.record.scope.rules == (Rule(((),), Rate(4, 4)),)
 
 
 def test_a_heartbeat_that_arrives_on_a_new_session_is_counted_at_the_node_of_that_session() -> None:
@@ -299,8 +298,7 @@ def test_a_heartbeat_that_arrives_on_a_new_session_is_counted_at_the_node_of_tha
             story.incidents.observe(event)
     story.now = 40
     story.page("us", onset_at=0, kind=Kind.CORRUPTED)
-    (case,) = story.incidents._open
-    assert case.symptoms[Kind.CORRUPTED].counts.rates_by_labels() == {labels: Rate(40, 40)}
+    assert story.counts(Kind.CORRUPTED).rates_by_labels() == {labels: Rate(40, 40)}
 
 
 def test_a_missing_heartbeat_does_not_count_as_a_good_arrival() -> None:
@@ -435,7 +433,7 @@ def test_the_reason_is_the_most_frequent_error_text_regardless_of_its_numbers() 
     story.play(5)
     assert story.page("us", onset_at=0, kind=Kind.REJECTED).incident.reason == "HTTP 503: down"
     story.play(5)
-    assert story.symptoms()[Kind.REJECTED].reason() == "HTTP 400: a message with ID e1.us.3 exists"
+    assert story.symptoms()[Kind.REJECTED].past.reason == "HTTP 400: a message with ID e1.us.3 exists"
 
 
 # --- the end ------------------------------------------------------------------------------------------------
@@ -726,14 +724,17 @@ def test_an_incident_keeps_its_kinds_and_its_reason_after_a_restart() -> None:
     carried = first.incident
     assert (carried.kind, carried.also) == (Kind.REJECTED, (Kind.STALE,))
     story = Story(first.places, carried=(carried,), now=500, tries={Aspect.SEND: from_us_0(Kind.REJECTED)})
-    # The other kinds page again if they persist. Their scopes were not stored.
-    assert story.incidents.paging == {"us": {Kind.REJECTED}}
+    assert story.incidents.paging == {"us": {Kind.REJECTED, Kind.STALE}}
     story.play(150, evaluate_every=10)
     (kept,) = {change.incident for change in story.changes} or {carried}
     assert (kept.kind, kept.also, kept.reason) == (Kind.REJECTED, (), "HTTP 503: down")
     assert kept.kinds == carried.kinds
     story.tries[Aspect.SEND] = lambda labels: None
-    ended = resolution(story.play(140, evaluate_every=10)).incident
+    # A restart repairs nothing, and sends that work show nothing about the lookups.
+    assert all(change.incident.is_failing for change in story.play(140, evaluate_every=10))
+    story.tries[Aspect.LOOK] = lambda labels: None
+    ended = resolution(story.play(20, evaluate_every=10)).incident
+    assert ended.unobserved is None
     assert (ended.id, ended.kind, ended.also) == (carried.id, Kind.REJECTED, (Kind.STALE,))
     assert (ended.reason, ended.routes) == ("HTTP 503: down", carried.routes)
 
@@ -782,7 +783,7 @@ def test_the_first_examples_are_kept_during_a_long_incident() -> None:
         story.incidents.observe(Outcome(heartbeat, route, Live.MISSED, story.now, story.now, None, labels))
     story.page("sg", onset_at=10)
     assert story.symptoms()[Kind.UNDELIVERED].past.examples == (*first, heartbeat)
-    assert len(story.symptoms()[Kind.UNDELIVERED].counts.missing) == MISSING_MAX
+    assert len(story.counts(Kind.UNDELIVERED).missing) == MISSING_MAX
 
 
 def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
@@ -791,7 +792,7 @@ def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
     story.builds = lambda place: f"B{next(numbers)}"
     story.loss = lambda labels: 1.0
     story.play(120, evaluate_every=60)
-    assert len(story.symptoms()[Kind.UNDELIVERED].counts._cells) == CELLS_MAX
+    assert len(story.counts(Kind.UNDELIVERED)._cells) == CELLS_MAX
 
 
 # --- a remote shard -----------------------------------------------------------------------------------------

@@ -24,7 +24,7 @@ from canary.functions import FUNCTIONS, TEXT
 from canary.judge.bugs import raise_bug
 from canary.judge.incident import failure_group, owner
 from canary.judge.incident.carry_over import can_continue
-from canary.judge.incident.ending.course import RELAPSE
+from canary.judge.incident.course.phases import RELAPSE
 from canary.judge.incident.first_record import blank_failure
 from canary.outputs.briefing import briefing
 from canary.outputs.news.differences import News

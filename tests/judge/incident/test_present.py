@@ -192,7 +192,9 @@ def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     fleet.put(TEXT, Tried(plan.canaries[0].name, Aspect.READ, 23.0, 27.0, "HTTP 504"))
     held = fleet.run(40).changes[-1].incident
     assert (held.is_failing, held.has_paused, held.current.total) == (True, True, 0)
-    assert fleet.run(45).changes[-1].incident.recovering
+    assert fleet.run(45).changes[-1].incident.is_failing  # time alone shows nothing
+    fleet.put(TEXT, Tried(plan.canaries[0].name, Aspect.READ, 46.0, 46.1))
+    assert fleet.run(50).changes[-1].incident.recovering
 
 
 @pytest.mark.parametrize(("node", "recovers_soon"), [("us-0", True), ("", False)])

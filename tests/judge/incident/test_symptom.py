@@ -27,14 +27,11 @@ from canary.events import (
     Tier,
     Verdict,
 )
-from canary.judge.incident.lookup_results import MISSING_MAX
-from canary.judge.incident.symptom import (
-    Exclusion,
-    LookupResults,
-    Recovery,
-    Symptom,
-)
-from canary.judge.incident.symptom_summary import SymptomSummary
+from canary.judge.incident.symptoms.count import first_symptom
+from canary.judge.incident.symptoms.counts import MISSING_MAX, Exclusion
+from canary.judge.incident.symptoms.naming import LookupResults, SymptomSummary
+from canary.judge.incident.symptoms.recovery import Recovery
+from canary.judge.incident.symptoms.tally import DecidingTrials, new_tally
 from canary.judge.record.trial_record import TrialRecord
 from tests.outputs.records import heartbeat, settled
 
@@ -45,18 +42,18 @@ CARRIED = Incident(
 HOLD_S = 10.0
 
 
-def recovery(loss: float, strict: bool = True) -> Recovery:
-    one = Recovery(0.001, loss, strict)
-    one.begin(Alarm("s", Tier.PAGE, Tier.SUSPECT, 100.0, 1e7, loss, 95.0, ()))
-    return one
+def recovery(loss: float, is_strict: bool = True) -> Recovery:
+    return Recovery(0.001, loss, is_strict).after_alarm(
+        Alarm("s", Tier.PAGE, Tier.SUSPECT, 100.0, 1e7, loss, 95.0, ())
+    )
 
 
-def clean(one: Recovery, now: float) -> int:
-    """Add good trials until the failure is over, and return their number."""
-    for number in range(1, 10_000):
-        one.add_result(failed=False)
-        if one.quiet_s_if_over(now, HOLD_S) is not None:
-            return number
+def once_over(one: Recovery, now: float) -> Recovery:
+    """Add good trials until the failure is over."""
+    for _ in range(10_000):
+        one = one.after_success()
+        if one.is_over(now, HOLD_S):
+            return one
     raise AssertionError
 
 
@@ -64,43 +61,35 @@ def clean(one: Recovery, now: float) -> int:
 
 
 def test_a_smaller_loss_needs_more_good_trials_to_be_refuted():
-    assert [clean(recovery(loss), 100.0 + HOLD_S) for loss in (0.9, 0.2, 0.02)] == [28, 138, 1722]
+    assert [once_over(recovery(loss), 100.0 + HOLD_S).clean for loss in (0.9, 0.2, 0.02)] == [28, 138, 1722]
 
 
 def test_half_a_minute_after_the_hold_time_fewer_good_trials_are_enough():
-    assert [clean(recovery(loss), 130.0 + HOLD_S) for loss in (1.0, 0.2, 0.02)] == [7, 44, 459]
+    assert [once_over(recovery(loss), 130.0 + HOLD_S).clean for loss in (1.0, 0.2, 0.02)] == [7, 44, 459]
 
 
 def test_a_failure_is_not_over_before_the_hold_time_regardless_of_the_good_trials():
-    one = recovery(0.9)
-    needed = clean(recovery(0.9), 100.0 + HOLD_S)
-    for _ in range(needed):
-        one.add_result(failed=False)
-    assert one.quiet_s_if_over(100.0 + HOLD_S - 0.01, HOLD_S) is None
-    assert one.quiet_s_if_over(100.0 + HOLD_S, HOLD_S) == HOLD_S
+    assert not once_over(recovery(0.9), 100.0 + HOLD_S).is_over(100.0 + HOLD_S - 0.01, HOLD_S)
 
 
 def test_a_failed_trial_resets_the_evidence_and_the_quiet_time():
-    one = recovery(0.9)
-    clean(one, 100.0 + HOLD_S)
-    one.add_result(failed=True)
-    one.restart_quiet_time(205.0)
-    assert (one.clean, one.quiet_s_if_over(300.0, HOLD_S)) == (0, None)
-    clean(one, 300.0)
-    assert one.quiet_s_if_over(214.0, HOLD_S) is None
+    one = once_over(recovery(0.9), 100.0 + HOLD_S).after_failure().quiet_from(205.0)
+    assert (one.clean, one.is_over(300.0, HOLD_S)) == (0, False)
+    assert not once_over(one, 300.0).is_over(214.0, HOLD_S)
 
 
 def test_without_strict_only_several_failed_trials_reset_the_quiet_time():
-    one = recovery(0.9, strict=False)
-    clean(one, 100.0 + HOLD_S)
-    one.add_result(failed=True)
-    one.restart_quiet_time(115.0)
-    assert clean(one, 120.0) < 28
+    one = once_over(recovery(0.9, is_strict=False), 100.0 + HOLD_S)
+    one = once_over(one.after_failure().quiet_from(115.0), 120.0)
+    assert one.clean < 28
     for _ in range(3):
-        one.add_result(failed=True)
-        one.restart_quiet_time(212.0)
-    clean(one, 213.0 + HOLD_S)
-    assert one.quiet_s_if_over(213.0, HOLD_S) is None
+        one = one.after_failure().quiet_from(212.0)
+    assert not once_over(one, 213.0 + HOLD_S).is_over(213.0, HOLD_S)
+
+
+def test_a_success_that_turns_out_to_fail_counts_once():
+    one = recovery(0.9).after_success().after_success().after_failure(was_clean=True)
+    assert (one.failures, one.trials, one.clean) == (1, 2, 0)
 
 
 # --- lookups ------------------------------------------------------------------------------------------------
@@ -161,12 +150,10 @@ def test_the_oldest_results_are_forgotten_at_the_limit():
     assert len(audit.answers) == 2 * MISSING_MAX
 
 
-def test_a_symptom_starts_with_the_routes_and_the_reason_of_an_earlier_run():
-    route = Route(CanaryName("ann"), CanaryName("ben"))
-    failure = Symptom(Kind.UNDELIVERED, Detection(), 0.0, replace(CARRIED, routes=(route,), reason="reset"))
-    assert failure.affected == {route}
-    assert failure.reason() == "reset"
-    assert failure.recovery(1000.0, HOLD_S) is None  # there was no trial since
+def test_a_symptom_starts_with_the_reason_of_an_earlier_run():
+    symptom = first_symptom(new_tally(Kind.UNDELIVERED, Detection(), 0.0), replace(CARRIED, reason="reset"))
+    assert symptom.present.reason == "reset"
+    assert not symptom.recovery.quiet_from(0.0).is_over(1000.0, HOLD_S)  # there was no trial since
 
 
 @pytest.mark.parametrize("expected_on", ["n1", "n2"])
@@ -176,16 +163,17 @@ def test_in_the_place_of_another_incident_only_successes_count_for_the_recovery(
     The node that accepts a heartbeat may be known only with its result.
     """
     route = Route(CanaryName("ann"), CanaryName("ben"))
-    failure = Symptom(Kind.UNDELIVERED, Detection(), 0.0, replace(CARRIED, routes=(route,)))
-    failure.exclude(IncidentId("other"), Exclusion(((("sender.node", "n2"),),)), ())
+    tally = new_tally(Kind.UNDELIVERED, Detection(), 0.0)
+    tally.deciding = DecidingTrials(routes=frozenset([route]))
+    tally.counts.exclude(IncidentId("other"), Exclusion(((("sender.node", "n2"),),)), ())
     for name, live in zip(names(), (Live.ARRIVED, Live.MISSED, Live.ARRIVED), strict=False):
         expected, settled_on = (
             Labels("s", End("r", node, "b"), End("r", "n3", "b")) for node in (expected_on, "n2")
         )
         before = TrialRecord(name, route, 1.0, expected, Live.EXPECTED)
-        failure.note(None, before)
-        failure.note(before, replace(before, labels=settled_on, live=live))
-    assert failure.ending(2.0).recovery.clean == 2
+        tally.note(None, before)
+        tally.note(before, replace(before, labels=settled_on, live=live))
+    assert tally.recovery.clean == 2
 
 
 @pytest.mark.parametrize(
@@ -203,12 +191,9 @@ def test_first_lookups_are_stale_if_most_of_their_heartbeats_appear_later(missin
 
 
 def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
-    lookups = Recovery(0.001, 1.0, strict=True, trials_per_message=2)
-    for _ in range(2):
-        lookups.add_result(failed=False)
+    lookups = Recovery(0.001, 1.0, trials_per_message=2).after_success().after_success()
     assert not lookups.has_stopped
-    lookups.add_result(failed=False)
-    assert lookups.has_stopped
+    assert lookups.after_success().has_stopped
 
 
 @pytest.mark.parametrize(("gaps", "has_stopped"), [(1, True), (50, False)])
@@ -216,29 +201,21 @@ def test_a_long_gap_is_no_end_of_a_partial_loss_that_has_had_many_gaps(gaps, has
     """At a loss of 10 %, one of 200 gaps has 50 clean trials."""
     one = recovery(0.1)
     for failed in ([False] * 9 + [True]) * gaps + [False] * 50:
-        one.add_result(failed)
+        one = one.after_failure() if failed else one.after_success()
     assert one.has_stopped is has_stopped
 
 
 @pytest.mark.parametrize("trials_per_s", [1, 2])
 def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
-    one, estimates = Recovery(0.001, 1.0, strict=True), []
-    one.add_result(failed=True)
-    one.restart_quiet_time(0)
-    one.note_time(now := 5)
-    while one.quiet_s_if_over(now, hold_s=10) is None:
+    one, estimates = Recovery(0.001, 1.0).after_failure().quiet_from(0).paced(now := 5, is_regular=False), []
+    while not one.is_over(now, hold_s=10):
         for _ in range(trials_per_s):
-            one.add_result(failed=False)
-        one.note_time(now := now + 1)
+            one = one.after_success()
+        one = one.paced(now := now + 1, is_regular=False)
         estimates.append(one.over_at(now, hold_s=10, period_s=1))
     assert estimates[1] == pytest.approx(now, abs=1)
 
 
 def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once():
-    one = Recovery(0.001, 1.0, strict=True)
-    one.add_result(failed=True)
-    one.restart_quiet_time(0)
-    for _ in range(2):
-        one.add_result(failed=False)
-    one.note_time(60)
-    assert 61 < one.over_at(60, hold_s=10, period_s=1) < 90
+    one = Recovery(0.001, 1.0).after_failure().quiet_from(0).after_success().after_success()
+    assert 61 < one.paced(60, is_regular=False).over_at(60, hold_s=10, period_s=1) < 90

@@ -220,6 +220,7 @@ class WebhookData(Struct):
         Meta(
             description="Present if the incident is closed, although no test has shown a repair. "
             "`moved`: new sessions may be on other nodes. `restarted`: the agent has closed the failing ones."
+            " `untested`: a test that has failed could not be repeated."
         ),
     ] = UNSET
     failed_traces: Annotated[
