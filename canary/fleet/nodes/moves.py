@@ -142,9 +142,13 @@ class ShardMoves:
         # The next canary needs a vacant address, unless it is recalled: it served before a reload, during a
         # failure that is still open.
         idle = self._next_idle(reserve)
-        if idle is None or not (seating.vacant(busy_seats) or reserve.is_recalled(idle)):
+        if idle is None:
             return False
-        seating.place_reserve(self._occupants_of(idle).seat, busy_seats, now)
+        seat = self._occupants_of(idle).seat
+        if seating.vacant(busy_seats) or reserve.is_recalled(idle):
+            seating.place_reserve(seat, busy_seats, now)
+        elif not seating.hand_over(seat, now):
+            return False
         return idle.enlist()
 
     def _next_idle(self, reserve: Reserve) -> ReserveClient | None:

@@ -53,6 +53,12 @@ class Seat:
         self.unlisted_at = inf if is_listed else min(self.unlisted_at, now)
         self.is_closed_to_calls &= not is_listed
 
+    @property
+    def is_served_unlisted(self) -> bool:
+        """Whether its unlisted node still serves it, or it has only just been sent there to find out."""
+        is_trying = self.state is SeatState.MOVING and self.unlisted_at < self.arrived_at
+        return self.state is SeatState.CONNECTED or is_trying
+
     def note_failure(self, at: float) -> None:
         self.failures = self.recent_failures(at) + 1
         self.failed_at = at

@@ -11,6 +11,7 @@ there are more nodes than that. The rules, in this order:
 3.  With more addresses than seats, the seats take turns: quickly while an address has never had one, and else
     once in `turn_s`.
 4.  The seats of the reserve, which have only a canary, fill the addresses that the others leave vacant.
+    They also linger in place of the last planned seat.
 
 A seat with failures takes no turn, because the incident would end while the fault lasts. The exception is
 a failure of all seats: one of them then looks for a node that works. `next_seat.py` decides that.
@@ -75,6 +76,8 @@ class Seating:
         """For each listed address, in random order: when a seat last left it, or `NEVER`."""
         self._joined: set[str] = set()
         """The addresses that were not in the first list, and have not had a planned seat."""
+        self._given_up: tuple[str, float] | None = None
+        """An address on which a planned seat could not linger, and when it left the list."""
         self._reserve_addresses: set[str] = set()
         """Where the seats of the reserve were at the last call of `move_reserve`."""
 
@@ -105,7 +108,11 @@ class Seating:
         elif not unlisted:
             return
         # One planned seat must be left for a listed address: it has probers, and its first attempt counts.
-        staying = self._seats_that_stay(unlisted, [], now)[: len(self._seats) - 1]
+        staying = self._seats_that_stay(unlisted, [], now)
+        if len(staying) == len(self._seats):
+            leaving = staying.pop()
+            if all(seat.address != leaving.address for seat in staying):
+                self._given_up = leaving.address, leaving.unlisted_at
         for seat in unlisted:
             if seat not in staying:
                 self._move(seat, now)
@@ -127,7 +134,7 @@ class Seating:
         # Those with failures come first, and then the latest, whose node still has most users.
         for seat in sorted(unlisted, key=lambda seat: (-seat.recent_failures(now), -seat.unlisted_at)):
             taken = [other.address for other in (*others, *staying)]
-            may_linger = seat.state is SeatState.CONNECTED and now < seat.unlisted_at + self._linger_s
+            may_linger = seat.is_served_unlisted and now < seat.unlisted_at + self._linger_s
             if may_linger and seat.address not in taken and len(taken) < spare_seats:
                 staying.append(seat)
         return staying
@@ -232,6 +239,18 @@ class Seating:
         last_build = seat.build or self._seats[0].build
         seat.earlier_build = last_build if address in self._joined else ""
         seat.move(address, now)
+
+    def hand_over(self, seat: Seat, now: float) -> bool:
+        """Move a seat of the reserve to where a planned one could not linger. Return False if there is none.
+
+        That is tried once, because the node may accept no new connection.
+        """
+        given_up, self._given_up = self._given_up, None
+        if given_up is None or now >= given_up[1] + self._linger_s:
+            return False
+        seat.move(given_up[0], now)
+        seat.unlisted_at, seat.earlier_build = given_up[1], ""
+        return True
 
     # --- shared by the rules --------------------------------------------------------------------------------
 

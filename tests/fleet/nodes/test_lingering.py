@@ -64,8 +64,7 @@ def test_healthy_nodes_keep_one_canary_for_a_limited_time_while_the_new_ones_get
         replace_all(story)
         await trio.sleep(stay_s - 2)
         canaries = story.canaries_by_node()
-        assert canaries.keys() > new
-        assert [canaries[node] for node in old & canaries.keys()] == [1, 1, 1]
+        assert canaries == dict.fromkeys(old | new, 1)
         assert not story.of(NodesReached)[-1].vacant
         await trio.sleep(15)
         sessions = (session for node in old for session in story.world.nodes[node].sessions)
