@@ -91,9 +91,12 @@ class HttpConnection:
                 raise _as_httpx_error(error, self.stream) from self.stream.failure
             raise
         body = _Body(answer, self.stream, on_closed)
-        return httpx.Response(
+        response = httpx.Response(
             answer.status, headers=answer.headers, stream=body, extensions=dict(answer.extensions)
         )
+        if b"".join(map(b"".join, answer.headers)).isascii():
+            response.headers.encoding = "ascii"  # httpx would decode each header to find that out
+        return response
 
     async def aclose(self) -> None:
         await self.stream.aclose()
@@ -131,19 +134,21 @@ class _Body(httpx.AsyncByteStream):
         if self._is_closed:
             return
         self._is_closed = True
-        with trio.CancelScope(shield=True):  # nothing here waits for the server
-            if not self._is_complete:
-                await self._stream.aclose()
-                # httpcore's nested generators end only by running into the closed stream.
-                with suppress(*_FAILURES):
-                    while not self._is_reading and await anext(self._parts, None) is not None:
-                        pass
-            await self._answer.aclose()
+        if not self._is_complete:
+            await self._abandon()
+        await self._answer.aclose()  # httpcore shields it from cancellation
         try:
             await self._stream.flush()  # the acknowledgements of HTTP/2
         finally:
             if self._on_closed is not None:
                 await self._on_closed()
+
+    async def _abandon(self) -> None:
+        with trio.CancelScope(shield=True), suppress(*_FAILURES):  # nothing here waits for the server
+            await self._stream.aclose()
+            # httpcore's nested generators end only by running into the closed stream.
+            while not self._is_reading and await anext(self._parts, None) is not None:
+                pass
 
 
 def _as_httpx_error(error: Exception, stream: BackendStream) -> httpx.TransportError:

@@ -4,12 +4,13 @@ It makes a connection an instrument. It dates what arrives, adds its socket to t
 and notices if this agent reads more slowly than the chat sends. It lies below TLS, and contains no protocol.
 """
 
-import errno
+import select
 import socket
 import ssl
 from contextlib import suppress
 
 import trio
+from trio.lowlevel import checkpoint, notify_closing, wait_readable, wait_writable
 
 from canary.drivers.net.arrival import CONTROL_BYTES, Arrival, Control, Dating, read_clocks, stamp_arrivals
 from canary.drivers.net.path import METER_OF
@@ -47,6 +48,9 @@ class MeasuredStream(trio.abc.Stream):
     (`Stamp.USER`). The kernel has none if the stream has no socket, if the platform does not support
     timestamps, if the wall clock was set since the previous read, or until shortly after the machine's first
     socket has asked for them.
+
+    It takes the socket from `stream`, which must not be used afterwards. A write that the kernel accepts at
+    once is no checkpoint, because the libraries above have several for each message.
     """
 
     def __init__(self, stream: trio.abc.Stream) -> None:
@@ -57,12 +61,14 @@ class MeasuredStream(trio.abc.Stream):
         self._socket = self._meter = None
         self._records: _TlsRecordCounter | None = None
         if isinstance(stream, trio.SocketStream):
-            self._socket, self._meter = stream.socket, METER_OF.pop(stream, None)
             stamp_arrivals(stream)
+            self._socket = socket.socket(fileno=stream.socket.detach())
+            self._socket.setblocking(False)
             with suppress(OSError):
-                stream.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, KERNEL_BYTES)
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, KERNEL_BYTES)
+            self._meter = METER_OF.pop(stream, None)
             if self._meter is not None:
-                self._meter.add(stream.socket)
+                self._meter.add(self._socket)
         self._dating = Dating(self._socket)
 
     async def start_tls(
@@ -82,25 +88,19 @@ class MeasuredStream(trio.abc.Stream):
 
     def is_readable(self) -> bool:
         """Return whether the kernel has unread data, or the end of the connection."""
-        stream: object = self._stream
-        while isinstance(stream, trio.StapledStream | trio.SSLStream):  # TLS to a proxy
-            stream = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream.send_stream
-        if not isinstance(stream, trio.SocketStream):
+        if (sock := self._socket or _socket_below(self._stream)) is None:
             return False
-        return stream.socket.fileno() < 0 or stream.socket.is_readable()
+        if sock.fileno() < 0:
+            return True
+        poll = select.poll()
+        poll.register(sock.fileno(), select.POLLIN)
+        return bool(poll.poll(0))
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        control: Control = []
         if self._socket is None:
-            data = bytes(await self._stream.receive_some(max_bytes or READ_BYTES))
+            data, control = bytes(await self._stream.receive_some(max_bytes or READ_BYTES)), Control()
         else:
-            try:
-                # SocketStream.receive_some does the same, but does not return the control messages.
-                data, control, _, _ = await self._socket.recvmsg(max_bytes or READ_BYTES, CONTROL_BYTES)
-            except OSError as error:
-                if error.errno in (errno.EBADF, errno.ENOTSOCK):
-                    raise trio.ClosedResourceError("this stream was closed") from None
-                raise trio.BrokenResourceError(f"reading failed: {error}") from error
+            data, control = await _receive(self._socket, max_bytes or READ_BYTES)
         self.arrival = self._dating.arrival_of(control, read_clocks())
         # TLS returns the records one at a time, and only the last of them arrived at exactly this time.
         if self._records is not None and self._records.count_ended(data) > 1:
@@ -112,20 +112,64 @@ class MeasuredStream(trio.abc.Stream):
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        await self._stream.send_all(data)
+        await (self._stream.send_all(data) if self._socket is None else _send(self._socket, data))
 
     async def wait_send_all_might_not_block(self) -> None:
-        await self._stream.wait_send_all_might_not_block()
+        if self._socket is None:
+            await self._stream.wait_send_all_might_not_block()
+        else:
+            await wait_writable(_open(self._socket))
 
     async def aclose(self) -> None:
         """Close the connection at once. Tasks that read or write it get trio.ClosedResourceError."""
-        sock, self._socket = self._socket, None
         _BEHIND_SINCE.pop(self, None)
-        if sock is not None:
+        if self._socket is None:
+            await self._stream.aclose()
+            return
+        if self._socket.fileno() >= 0:
             if self._meter is not None:
-                self._meter.remove(sock)
+                self._meter.remove(self._socket)
+            notify_closing(self._socket)
+            self._socket.close()
             count_closed_connection()
-        await self._stream.aclose()
+        await checkpoint()
+
+
+def _open(sock: socket.socket) -> socket.socket:
+    if sock.fileno() < 0:
+        raise trio.ClosedResourceError("this stream was closed")
+    return sock
+
+
+async def _receive(sock: socket.socket, max_bytes: int) -> tuple[bytes, Control]:
+    while True:
+        await wait_readable(_open(sock))
+        try:
+            return _open(sock).recvmsg(max_bytes, CONTROL_BYTES)[:2]
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            raise trio.BrokenResourceError(f"reading failed: {error}") from error
+
+
+async def _send(sock: socket.socket, data: bytes | bytearray | memoryview) -> None:
+    while True:
+        try:
+            data = memoryview(data)[_open(sock).send(data) :]
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            raise trio.BrokenResourceError(f"writing failed: {error}") from error
+        if not data:
+            return
+        await wait_writable(sock)
+
+
+def _socket_below(stream: object) -> trio.socket.SocketType | None:
+    """Return the socket below TLS to a proxy."""
+    while isinstance(stream, trio.StapledStream | trio.SSLStream):
+        stream = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream.send_stream
+    return stream.socket if isinstance(stream, trio.SocketStream) else None
 
 
 class _TlsRecordCounter:

@@ -13,8 +13,8 @@ from tests.drivers.net.loopback import loopback
 async def test_the_kernel_keeps_little_unread_data():
     far, near = await loopback()
     with far:
-        async with MeasuredStream(near):
-            assert near.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == 2 * 128 * 1024  # Linux doubles it
+        async with MeasuredStream(near) as stream:
+            assert stream._socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) == 2 * 128 * 1024  # doubled
 
 
 @pytest.mark.parametrize("ending", ["read", "closed"])
@@ -32,6 +32,24 @@ async def test_a_session_is_behind_until_its_socket_is_empty(is_session, ending)
             assert (since is not None) == is_session
             await (stream.receive_some() if ending == "read" else stream.aclose())
             assert unread_since() is None
+
+
+async def test_a_write_waits_until_the_other_side_has_read_and_ends_when_the_stream_is_closed(nursery):
+    far, near = await loopback()
+    data, stream = bytes(range(256)) * 40_000, MeasuredStream(near)
+
+    async def write() -> None:
+        await stream.send_all(data)
+        with pytest.raises(trio.ClosedResourceError):
+            await stream.send_all(data)
+
+    async with trio.SocketStream(trio.socket.from_stdlib_socket(far)) as reader, trio.open_nursery() as both:
+        both.start_soon(write)
+        received = bytearray()
+        while len(received) < len(data):
+            received += await reader.receive_some(len(data) - len(received))
+        await stream.aclose()
+    assert received == data
 
 
 async def test_connections_are_opened_in_turn_but_do_not_wait_for_those_that_hang(autojump_clock):
