@@ -42,4 +42,7 @@ def _movable(seats: Sequence[Seat], listed: Container[str], now: float) -> list[
         return []  # the only seat stays with its failures
     # All connected seats have failures. A failed delivery counts at both its ends, so the seat with the
     # fewest is the least likely to be on the faulty node.
-    return [min(connected, key=lambda seat: (seat.failures, seat.arrived_at))]
+    leaving = min(connected, key=lambda seat: (seat.failures, seat.arrived_at))
+    # If even its node admits no client, the next one will not either. The seat would lose its session there,
+    # and that node would look down.
+    return [] if leaving.admits_none else [leaving]

@@ -168,9 +168,13 @@ class RoutedDriver(DriverWrapper):
             try:
                 opened = await open_session(stack, self._driver.attach(canary), self._node_list, address)
             except Exception as error:  # it may be a group, and is raised again
+                if address == occupants.seat.address and failures_of_node(error):
+                    occupants.seat.admits_none = True
                 if owner is not None:
                     handle_failed_attempt(error, owner, self._update_seat_of(owner), self._node_list, address)
                 raise
+            if address == occupants.seat.address:
+                occupants.seat.admits_none = False
             session = RoutedHeartbeats(as_direct(opened), canary, self._node_list, address)
             session.build = build_of(session.node, session.build, self._compared_builds)
             # A pod may report its name only when a client joins a channel, which an outsider never does. Its

@@ -41,12 +41,15 @@ class Seat:
     """When its address left the list. inf while it is listed."""
     is_closed_to_calls: bool = False
     """True if its node has left the list, and accepts no further HTTP call."""
+    admits_none: bool = False
+    """True if the latest attempt to open a session on its address has failed."""
 
     def move(self, address: str, now: float) -> None:
         self.address = address
         self.arrived_at = now
         self.state = SeatState.MOVING
         self.failures = 0
+        self.admits_none = False
         self.note_listed(True, now)
 
     def note_listed(self, is_listed: bool, now: float) -> None:

@@ -1,8 +1,12 @@
 """A rollout of a bad setting is one incident, which names it. A healthy one is silent."""
 
+from functools import partial
+
 import pytest
 import trio
 
+from canary.drivers import AttachError, SendRefused
+from canary.drivers.codes import REFUSED_BY_CHAT
 from tests.simulation.incidents.rollouts import (
     BAD_SET,
     CALM_S,
@@ -53,3 +57,20 @@ def test_a_pod_that_is_cut_off_after_a_healthy_rollout_is_to_be_taken_out():
     name = result.chat.nodes[0].name
     assert {message.advice[0] for message in result.messages} <= {"check-node-links", "take-out"}
     assert result.messages[-1].advice == ("take-out", {name})
+
+
+def test_no_pod_is_blamed_while_their_broker_is_down():
+    """Open sessions stay, and all pods refuse sends and new sessions. There are more pods than canaries."""
+
+    async def script(chat, start_agent) -> None:
+        async def refuse(error, *_):
+            await trio.sleep(0.01)
+            raise error("internal server error", code=REFUSED_BY_CHAT)
+
+        async with start_agent():
+            await trio.sleep(40.0)
+            chat._connect, chat.send = partial(refuse, AttachError), partial(refuse, SendRefused)
+            await trio.sleep(260.0)
+
+    messages = run("names", 1, script).messages
+    assert [(message.stage, message.briefing["nodes"]) for message in messages] == [("PAGE", [])]
