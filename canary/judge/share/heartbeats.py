@@ -57,9 +57,17 @@ class HeartbeatTests:
         self._slow_bound_s = cache(partial(measuring.slow_bound_s, shard))
         self.silences = [gap for gap in timeline.gaps[shard] if gap.first.is_silent and gap.canary.member]
         """The times in which a member had no session, because its last one had stopped getting data."""
+        self._records: dict[Aspect, tuple[float, list[TrialRecord]]] = {}
+        self._deliveries: dict[bool, tuple[float, list[Result]]] = {}
+        """Each row and share reads nearly the same tests. These are the longest lists, with their begins."""
 
     def records(self, aspect: Aspect, from_at: float) -> list[TrialRecord]:
-        return [record for record in self.history.since(aspect, from_at) if record.labels.shard == self.shard]
+        read_from_at, records = self._records.get(aspect, (inf, []))
+        if from_at < read_from_at:
+            recent = self.history.since(aspect, from_at)
+            records = [record for record in recent if record.labels.shard == self.shard]
+            self._records[aspect] = from_at, records
+        return [record for record in records if record.due_at >= from_at]
 
     def sends(self, from_at: float) -> list[Result]:
         records = self.records(Aspect.SEND, from_at)
@@ -73,6 +81,13 @@ class HeartbeatTests:
         * an overdue one, if it was due after the last arrival beyond a deadline (`corrected_at`);
         * a slow one that the next heartbeat has overtaken, which is otherwise `reordered`.
         """
+        read_from_at, results = self._deliveries.get(is_slowdown, (inf, []))
+        if from_at < read_from_at:
+            results = self._read_deliveries(from_at, is_slowdown)
+            self._deliveries[is_slowdown] = from_at, results
+        return self.sorted_without_stalls([result for result in results if result.due_at >= from_at])
+
+    def _read_deliveries(self, from_at: float, is_slowdown: bool) -> list[Result]:
         leaks = [record for record in self.records(Aspect.LEAK, from_at) if record.failed]
         results = [result_of(leak, leak.fault) for leak in leaks]
         for record in self.records(Aspect.LIVE, from_at):
@@ -84,7 +99,7 @@ class HeartbeatTests:
                 results.append(result_of(record, None, is_slow=True))
             elif kind or record.live is Live.ARRIVED:
                 results.append(self._timed(record, kind))
-        return self.sorted_without_stalls(results)
+        return results
 
     def missed_as(self, record: TrialRecord) -> Kind | None:
         """Return `late` or `undelivered` for a message that has not reached an open session in time."""

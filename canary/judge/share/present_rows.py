@@ -38,6 +38,7 @@ from canary.judge.share.calls import call_result, call_tests, session_tests, sus
 from canary.judge.share.leading import (
     TESTS_MIN,
     harm_within_row,
+    has_share,
     is_about_equal,
     is_sample,
     leading_row,
@@ -295,6 +296,8 @@ def _worse_of(row: ResultRow, known: ResultRow | None) -> ResultRow:
     """
     if known is None or not known.hurts:
         return replace(row, is_steady=True)
+    if row.kind is not known.kind and known.alarm is RowAlarm.OWN and not has_share(row):
+        return known  # one failed call of one is not worse than a third of all clients
     # A row of calls grows with each further call: 3 of 4 may become 5 of 12. Its share varies by chance, and
     # the highest one would overstate the failure. So the row with more calls is preferred, unless the share
     # has fallen by more than chance.

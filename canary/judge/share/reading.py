@@ -175,6 +175,8 @@ def evenly(results: Sequence[Result], placements: Sequence[Placement]) -> Sequen
     is never hidden. Where the weights make no difference, as in a total failure, all tests count.
     """
     affected = [result for result in results if result.is_affected]
+    if not 0 < len(affected) < len(results) or not any(placement.node_of for placement in placements):
+        return results
     affected_receivers = {result.canary for result in affected}
     affected_senders = {result.sender for result in affected}
     begins_at = [placement.from_at for placement in placements]

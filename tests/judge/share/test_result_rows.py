@@ -181,6 +181,14 @@ def test_tests_that_work_in_a_later_run_are_not_those_of_the_worst_time():
     assert worst_of([frozen, WORKING], [frozen, untested]) == (frozen, WORKING)
 
 
+def test_a_single_failed_attempt_does_not_replace_the_lost_sessions_as_the_worst_time():
+    sessions, attempt = (
+        failing(Kind.DETACHED, 1, 3, RowAlarm.OWN),
+        failing(Kind.UNCONNECTABLE, 1, 1, RowAlarm.OWN),
+    )
+    assert worst_of([attempt], [sessions]) == (sessions,)
+
+
 def test_the_first_few_connections_do_not_remain_the_worst_time():
     first, later = (failing(Kind.UNCONNECTABLE, *counts, RowAlarm.OWN) for counts in [(3, 5), (9, 27)])
     assert worst_of([later], [first]) == worst_of([first], [later]) == (later,)
