@@ -88,7 +88,7 @@ CASES = {
             results={"lost_nodes": (LostNode("n2", ONSET),)},
             topology=BALANCED,
         ),
-        "connect",
+        "history",
         Advice(Remedy.CHECK_LOST_NODE, ("n2",)),
     ),
     "an expired certificate after a deploy": (
@@ -99,7 +99,7 @@ CASES = {
             failing(Kind.UNREADABLE, 4, 4, ErrorCode(ErrorClass.CERTIFICATE), RowAlarm.OWN),
             deploys=(deploy("n1", "b2", "b1", 30),),
         ),
-        "connect",
+        "history",
         Advice(Remedy.RENEW_CERTIFICATE),
     ),
     "a slow node after the repair of another": (
@@ -155,7 +155,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_rows_decide_the_headline_and_the_advice(name):
+def test_the_headline_has_the_row_of_the_kind_that_has_paged(name):
     record, leading, advice = CASES[name]
     brief = briefing(record)
     assert (brief.leading, brief.advice) == (leading, advice)
@@ -196,7 +196,7 @@ def test_no_other_path_works_if_only_the_outsiders_have_kept_their_sessions():
 def test_a_row_does_not_quote_the_error_of_another():
     rows = failing(Kind.DETACHED, 1, 9, alarm=RowAlarm.OWN), failing(Kind.UNDELIVERED, 41, 98)
     brief = briefing(measured(Kind.DETACHED, NOWHERE, *rows, reason="no pong"))
-    assert (brief.leading, brief.rows[2].text) == ("receive", "41 of 98 missing")
+    assert (brief.leading, brief.rows[2].text) == ("connect", "41 of 98 missing")
 
 
 def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
@@ -273,7 +273,6 @@ def test_no_path_is_said_to_work_on_which_the_leading_row_fails():
 def test_an_alarm_for_a_row_that_the_last_alert_has_shown_is_no_news():
     sent, _, _ = CASES["an expired certificate after a deploy"]
     now = replace(sent, kind=Kind.UNCONNECTABLE, also=(Kind.UNREADABLE,), pattern=Pattern(Form.NEW_REFUSED))
-    assert briefing(now).text == briefing(sent).text
     assert news_between(claim_of(sent), claim_of(now)) == {}
     assert news_between(claim_of(sent), claim_of(replace(now, also=(Kind.REJECTED,))))
 
@@ -283,7 +282,7 @@ def test_a_failure_that_may_have_begun_before_its_first_test_has_a_least_duratio
     assert "or earlier, for at least" in briefing(record).headline
 
 
-def test_a_headline_has_the_times_of_its_own_row():
+def test_a_headline_has_the_times_of_the_incident_and_each_symptom_its_own():
     episodes = (
         Episode(Kind.UNCONNECTABLE, ONSET, ONSET + 129, False),
         Episode(Kind.REJECTED, ONSET + 30, ONSET + 92, False),
@@ -291,9 +290,35 @@ def test_a_headline_has_the_times_of_its_own_row():
     rows = failing(Kind.UNCONNECTABLE, 9, 27, alarm=RowAlarm.OWN), replace(ALL_REFUSED, is_steady=True)
     times = {"last_failure_wall": ONSET + 129, "resolved_wall": ONSET + 250}
     record = measured(Kind.UNCONNECTABLE, NOWHERE, *rows, also=(Kind.REJECTED,), episodes=episodes, **times)
-    headline = briefing(record).headline
-    assert ": 100% of sends failed" in headline
-    assert f"from {time_text(ONSET + 30, 0.0)} for 1 min 2 s" in headline
+    end = briefing(record).shortened()
+    begin, first, last = (time_text(ONSET + after_s, 0.0) for after_s in (0, 30, 92))
+    assert f"new connections failed, from {begin} for 2 min 9 s" in end.headline
+    assert f"; 100% of sends failed from {first} to {last}." in end.ending
+
+
+def test_a_fault_that_turns_into_another_keeps_its_begin():
+    episodes = (
+        Episode(Kind.LATE, ONSET, ONSET + 600, False),
+        Episode(Kind.REJECTED, ONSET + 600, ONSET + 630, True),
+    )
+    brief = briefing(measured(Kind.REJECTED, NOWHERE, ALL_REFUSED, episodes=episodes))
+    begin, turn = time_text(ONSET, 0.0), time_text(ONSET + 600, 0.0)
+    assert brief.headline.endswith(f"sends fail (refused by the chat), since {begin}")
+    assert (
+        brief.ending
+        == f"In order: messages were slow or late from {begin} to {turn}; sends fail since {turn}."
+    )
+
+
+def test_a_few_failures_of_another_kind_do_not_take_the_title():
+    few = failing(Kind.UNCONNECTABLE, 1, 2)
+    assert "messages are slow" in briefing(measured(Kind.LATE, NOWHERE, SLOW_NODE, few)).headline
+    kinds = (Kind.UNDELIVERED, 12), (Kind.DUPLICATED, 30)
+    mixed = replace(failing(Kind.UNDELIVERED, 42, 100, alarm=RowAlarm.OWN), kinds=kinds)
+    assert (
+        "30% of messages arrive more than once"
+        in briefing(measured(Kind.DUPLICATED, NOWHERE, mixed)).headline
+    )
 
 
 def test_an_open_incident_states_no_doubt_and_no_advice_about_a_node_that_is_gone():

@@ -1,14 +1,15 @@
 """Describes an incident for a person on call. Alerts, screens, the live page and reports show this one value.
 
-The detector decides whether there is an alert. The measured rows decide what it states: the headline is the
-row that hurts most. Below the rows come where, what changed, and the next step. Each of these is left out
-unless measured facts support it. Relations and rival explanations are left to `canary/outputs/text.py`.
+The judge decides whether there is an alert, its title (`kind`), its times and its place. The headline has the
+figures of the row of that kind. Below the rows come where, what changed, and the next step. Each of these is
+left out unless measured facts support it. Relations and rival explanations are left to
+`canary/outputs/text.py`.
 
 briefing.py     `Briefing`, which joins the parts. Begin here
 figures.py      which measured rows an incident states, and which of them leads
 rows.py         the words of the rows: connect, send, receive, history, and failing functions
 headline.py     the first line of an incident that is failing, recovering or resolved. row_symptoms.py
-                words what users suffer, and headline_times.py since when
+                words what users suffer
 place_words.py  the fixed forms for a `Place`, which `canary/judge/place/` decides
 changes.py      the words for the deploys that came before, and for how it ended. suspect_changes.py decides
                 which builds are suspect

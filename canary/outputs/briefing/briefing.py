@@ -42,11 +42,11 @@ from canary.judge.share.leading import leading_row
 from canary.outputs.briefing.advice import Advice, Findings
 from canary.outputs.briefing.advice_words import advice_text
 from canary.outputs.briefing.changes import changed_text, ending_text
-from canary.outputs.briefing.figures import incident_leading_row, result_rows
+from canary.outputs.briefing.figures import incident_leading_row, result_rows, row_kind
 from canary.outputs.briefing.headline import failure_clause, headline
 from canary.outputs.briefing.next_step import advice_for
 from canary.outputs.briefing.place_words import place_text
-from canary.outputs.briefing.row_symptoms import further_failures_text, rows_symptom
+from canary.outputs.briefing.row_symptoms import rows_symptom, symptoms_text
 from canary.outputs.briefing.rows import BriefingRow, Lookups, briefing_rows, function_row_name, incident_rows
 from canary.outputs.briefing.suspect_changes import suspects_of
 from canary.outputs.briefing.wordings import names_text, sentences
@@ -80,7 +80,7 @@ class Briefing(Struct, frozen=True, kw_only=True):
     """Begins with `Next:`."""
     advice: Advice | None = None
     ending: str = ""
-    """Once the failure has stopped: what else failed, the builds that are gone, and the retested nodes."""
+    """What else has failed, and when. In the end also the builds that are gone and the retested nodes."""
     maintenance: str = ""
     """Why no alert was sent."""
     untested: str = ""
@@ -152,7 +152,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         changed=changed,
         next_step=advice_text(advice, findings),
         advice=advice,
-        ending=sentences(further_failures_text(incident), ending_text(incident, place)),
+        ending=sentences(symptoms_text(incident, shown_s), ending_text(incident, place)),
         untested=_untested_text(incident),
         maintenance=_maintenance_text(incident),
     )
@@ -253,7 +253,7 @@ def spot_briefing(
     findings = Findings(place, kind, row, topology, doubted_steps=doubted_steps)
     advice = advice_for(findings)
     return Briefing(
-        headline=rows_symptom(rows, kind),
+        headline=rows_symptom(rows, (row_kind(row) if row else None) or kind),
         rows=briefing_rows(rows, lookups),
         leading=row.activity.value if row else "",
         where=place_text(place, is_over=False),

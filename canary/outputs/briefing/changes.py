@@ -2,7 +2,7 @@
 
 The judge lists the changes in the incident: `deploys`, and a `rollout` if no build is new. This module states
 them as facts, and `suspect_changes.py` decides which to blame. `Place` has the failing nodes. Times are
-relative to `since_wall`, when the present failure began.
+relative to the onset, which the headline states.
 """
 
 from collections.abc import Sequence
@@ -43,7 +43,7 @@ def _builds_text(incident: Incident, place: Place) -> str:
     for build in builds:
         of_build = [deploy for deploy in deploys if deploy.build == build]
         nodes = [deploy.node for deploy in of_build]
-        texts.append(_change_text(nodes, f"{verb} build {build}", incident.since_wall - of_build[0].wall))
+        texts.append(_change_text(nodes, f"{verb} build {build}", incident.onset_wall - of_build[0].wall))
     if incident.has_stopped:
         return sentences(*texts)
     if gone := suspects_of(incident, place).gone:
@@ -61,7 +61,7 @@ def _rollout_text(incident: Incident) -> str:
         if changes := [change for change in rollout.changes if change.event is event]:
             verb = _verb(changes[0], incident.topology.is_balanced)
             nodes = [change.node for change in changes]
-            texts.append(_change_text(nodes, verb, incident.since_wall - changes[0].wall))
+            texts.append(_change_text(nodes, verb, incident.onset_wall - changes[0].wall))
     if rollout.is_suspect and rollout.undone_wall is not None:
         texts.append(f"The new {agreeing('node has', 'nodes have', rollout.starts)} stopped since.")
     return sentences(*texts)

@@ -3,8 +3,10 @@
 An alert has a *row* of figures (`ResultRow`) for each activity: connect, send, receive and history. An
 incident states the rows that the judge has measured, with two corrections: a row whose alarm another incident
 has taken is left out, and an alarm that no row shows gets a row from the incident's own counts. The *leading*
-row is the one that hurts most, which the headline states.
+row is the one that shows the incident's `kind`, which the judge has chosen as its title.
 """
+
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -21,9 +23,10 @@ from canary.events import (
     RowAlarm,
     RowState,
 )
-from canary.judge.share.leading import leading_row
-from canary.judge.share.rows import ACTIVITIES, alarmed_kinds
+from canary.judge.share.rows import ACTIVITIES, NOT_IN_TIME, alarmed_kinds
 from canary.judge.share.sums import stated_rows
+
+FAILED_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
 
 
 def result_rows(incident: Incident) -> tuple[ResultRow, ...]:
@@ -58,7 +61,32 @@ def _shows(row: ResultRow | None, kind: Kind) -> bool:
 
 def incident_leading_row(incident: Incident) -> ResultRow | None:
     """Return the row in the headline of a failure of delivery. None for any other subject."""
-    return leading_row(result_rows(incident)) if isinstance(incident.subject, FailingDelivery) else None
+    is_of_delivery = isinstance(incident.subject, FailingDelivery)
+    return row_of_kind(result_rows(incident), incident.kind) if is_of_delivery else None
+
+
+def row_of_kind(rows: Iterable[ResultRow], kind: Kind) -> ResultRow | None:
+    """Return the row with the figures of a kind of failure. None if its row shows only other kinds."""
+    row = next((row for row in rows if row.activity is ACTIVITIES[kind] and row.hurts), None)
+    if row is None or row_kind(row) in _alike(kind):
+        return row
+    counts = dict(row.kinds)
+    if row.state is RowState.SLOW or kind not in counts:
+        return None
+    kinds = ((kind, counts.pop(kind)), *counts.items())
+    return replace(row, kinds=kinds, code=None)
+
+
+def row_kind(row: ResultRow) -> Kind | None:
+    """Return the kind of alarm that the words for this row describe."""
+    if row.state is not RowState.SLOW:
+        return row.kind
+    return Kind.UNREADABLE if row.activity is Activity.HISTORY else Kind.LATE
+
+
+def _alike(kind: Kind) -> frozenset[Kind]:
+    """Return the kinds that a row counts as one with this kind."""
+    return next((kinds for kinds in (NOT_IN_TIME, FAILED_SENDS) if kind in kinds), frozenset({kind}))
 
 
 def _row_of_alarm(incident: Incident, kind: Kind) -> ResultRow:

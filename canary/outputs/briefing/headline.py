@@ -1,8 +1,8 @@
-"""Words the first line of a briefing: what hurts most, that it has stopped, or how long it lasted.
+"""Words the first line of a briefing: what fails, that it has stopped, or how long it lasted.
 
 A headline is the shards, a *symptom* such as `22% of messages do not arrive`, and the time. `row_symptoms.py`
-words the symptom of a failure of delivery, and `headline_times.py` the time. `[is|was]` has the present and
-the past tense. The form depends on the phase:
+words the symptom of a failure of delivery. The times are the incident's first and last failure, of any kind.
+`[is|was]` has the present and the past tense. The form depends on the phase:
 
     failing           us-east: 22% of messages do not arrive, since 22:16:57 UTC
     paused            us-east: 22% of messages did not arrive, from 22:16:57 UTC to 22:19:57 UTC
@@ -16,6 +16,7 @@ An incident is *closed in doubt* if it was resolved although no test has shown a
 from typing import assert_never
 
 from canary.events import (
+    ASPECTS,
     UNKNOWN,
     FailingDelivery,
     FailingFunction,
@@ -25,7 +26,6 @@ from canary.events import (
     NodeCoverage,
     RestartingNodes,
     RoomPeople,
-    RowState,
     Scope,
     Unobserved,
 )
@@ -43,11 +43,11 @@ from canary.judge.place.suspects import (
 from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.briefing.figures import incident_leading_row, probe_rate, result_rows
 from canary.outputs.briefing.functions import functions_symptom, nouns_text
-from canary.outputs.briefing.headline_times import when_text
 from canary.outputs.briefing.row_symptoms import rows_symptom, with_code, with_share
 from canary.outputs.briefing.rows import is_given_up
+from canary.outputs.briefing.suspect_changes import SELDOM_TESTED
 from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text, regions_text
-from canary.outputs.text import time_text
+from canary.outputs.text import duration_text, time_text
 
 _DOUBTS = {
     Unobserved.MOVED: "the failing connections have ended, and new connections may be on other nodes",
@@ -72,7 +72,7 @@ def short_headline(incident: Incident) -> str:
 
 def failure_clause(incident: Incident, shown_s: float) -> str:
     """Return what fails and when, such as `22% of messages do not arrive, since 22:16:57 UTC`."""
-    when = when_text(incident, shown_s)
+    when = _when_text(incident, shown_s)
     if path := incident.network_cause:
         if is_unreachable(incident):
             symptom = in_tense("the chat [cannot|could not] be reached", incident.has_stopped)
@@ -82,6 +82,27 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
     if is_down(incident):
         return f"{_outage_clause(incident)}, {when}"
     return f"{_symptom(incident)}{_regions_clause(incident.scope)}, {when}"
+
+
+def _when_text(incident: Incident, shown_s: float) -> str:
+    """Return words such as `since 22:16:57 UTC`, or `from 22:16:57 UTC for 3 min`."""
+    onset = time_text(incident.onset_wall, max(shown_s, incident.duration_s))
+    if incident.has_paused:
+        return f"from {onset} to {time_text(incident.onset_wall + incident.duration_s, shown_s)}"
+    if incident.is_failing:
+        return f"since {onset}"
+    lasted = duration_text(incident.duration_s)
+    # Lookups, renewals, probes and visits are far apart. So a failure may have begun well before the first
+    # failed test, and ended well after the last.
+    is_sampled = ASPECTS[incident.kind] in SELDOM_TESTED
+    is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
+    # Nothing was tested between two scheduled runs, while the agent stalled, or after an end without proof.
+    has_gaps = incident.spans_runs or incident.may_have_ended_later or incident.closed_in_doubt
+    if is_seldom_tested or has_gaps:
+        return f"from {onset} for {lasted} or longer"
+    if incident.may_be_older:
+        return f"from {onset} or earlier, for at least {lasted}"
+    return f"from {onset} for {lasted}"
 
 
 def _outage_clause(incident: Incident) -> str:
@@ -196,10 +217,7 @@ def _recovered_part(incident: Incident) -> str:
 
 
 def _recovered_kind(incident: Incident) -> Kind:
-    """Return the kind whose words follow `no failure of`: that of the row that hurts most, if it fails."""
+    """Return the kind whose words follow `no failure of`."""
     row = incident_leading_row(incident)
-    if row is None or row.kind is None:
-        return incident.kind
-    if is_given_up(row):  # the connections stayed open and got nothing, so users saw a failure of delivery
-        return Kind.UNDELIVERED
-    return row.kind if row.state is RowState.FAILING else incident.kind
+    # If the connections stayed open and got nothing, users saw a failure of delivery.
+    return Kind.UNDELIVERED if row and is_given_up(row) else incident.kind

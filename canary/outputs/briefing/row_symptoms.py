@@ -1,21 +1,23 @@
 """Words a row of results as a *symptom*: what users suffer, such as `22% of messages do not arrive`.
 
-A headline states the symptom of the *leading row*: that of connect, send, receive or history which hurts
-most. `[is|was]` has the present and the past tense.
+A headline states the symptom of one kind of failure, with the figures of its row. `symptoms_text` lists the
+others. `[is|was]` has the present and the past tense.
 """
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from canary.events import Activity, ErrorCode, FailingDelivery, Incident, Kind, ResultRow, RowAlarm, RowState
+from canary.events.alarms import APART_S
 from canary.functions import TEXT
-from canary.judge.share.leading import has_share, leading_row
+from canary.judge.share.leading import has_share
 from canary.judge.share.rows import NOT_IN_TIME, counted_kinds
 from canary.judge.share.sums import has_vacant_nodes
-from canary.outputs.briefing.figures import result_rows
+from canary.outputs.briefing.figures import result_rows, row_kind, row_of_kind
 from canary.outputs.briefing.functions import function_symptom
 from canary.outputs.briefing.rows import is_given_up, late_text, slow_text
 from canary.outputs.briefing.wordings import ARE_SLOW, WORDINGS, code_text, in_tense, joined
-from canary.outputs.text import percent
+from canary.outputs.text import percent, time_text
 
 _SLOW_NOUNS = {
     Activity.CONNECT: "new connections",
@@ -37,15 +39,15 @@ def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str
 def rows_symptom(
     rows: Sequence[ResultRow], kind: Kind, is_over: bool = False, incident: Incident | None = None
 ) -> str:
-    """Return the leading row as a clause, such as `33% of new connections fail (HTTP 502)`.
+    """Return a kind of failure as a clause, such as `33% of new connections fail (HTTP 502)`.
 
-    `kind` is that of the alarm, which is described if no row fails. A spot check has no `incident`.
+    It has no figures if no row shows that kind. A spot check has no `incident`.
     """
 
     def is_share_known(row: ResultRow) -> bool:
         return incident is None or has_share(row, has_vacant_nodes(incident))
 
-    row = leading_row(rows)
+    row = row_of_kind(rows, kind)
     if row is None:
         return symptom_text(kind, is_over)
     if row.state is RowState.SLOW:
@@ -111,34 +113,73 @@ def with_code(clause: str, code: ErrorCode | None) -> str:
     return f"{clause} ({error})" if error else clause
 
 
-def further_failures_text(incident: Incident) -> str:
-    """Return a sentence about the failures of a resolved incident that its headline lacks, or no text.
+class _Span(NamedTuple):
+    """The first and the last failure of one kind. A total outage counts as a kind of its own."""
 
-    RESOLVED has no rows, and its reader may have been paged for any of these failures.
+    kind: Kind
+    is_outage: bool
+    begin_wall: float
+    last_wall: float
+    goes_on: bool
+
+
+def symptoms_text(incident: Incident, shown_s: float) -> str:
+    """Return a sentence about the kinds of failure that the headline does not cover, or no text.
+
+    The headline has one kind, and the times of the whole incident. So if the kinds have had different times,
+    each is listed with its own. RESOLVED lists the other kinds in any case, because it has no rows.
     """
-    if incident.resolved_wall is None or not isinstance(incident.subject, FailingDelivery):
+    if not isinstance(incident.subject, FailingDelivery):
         return ""
-    rows = result_rows(incident)
-    leading = leading_row(rows)
-    kind_in_headline = _described_kind(leading) if leading else incident.kind
-    rows_by_kind = {_described_kind(row): row for row in rows if row.hurts}
-    clauses = []
-    for kind in (incident.kind, *incident.also):
-        if kind not in (kind_in_headline, Kind.UNMEASURED):
-            clauses.append(_past_symptom(kind, rows_by_kind.get(kind), incident))
-    return f"Also: {'; '.join(clauses)}." if clauses else ""
+    rows, spans = result_rows(incident), _spans(incident)
+    is_resolved = incident.resolved_wall is not None
+    kinds = [kind for kind in incident.also if kind is not Kind.UNMEASURED] if is_resolved else []
+    texts = []
+    if _are_apart(spans):
+        texts.append(f"In order: {'; '.join(_span_text(span, incident, rows, shown_s) for span in spans)}.")
+        kinds = [kind for kind in kinds if all(span.kind is not kind for span in spans)]
+    stated = rows_symptom(rows, incident.kind, is_over=True, incident=incident)
+    others = dict.fromkeys(_past_symptom(kind, rows, incident) for kind in kinds)  # some have the same words
+    if clauses := [clause for clause in others if clause != stated]:
+        texts.append(f"Also: {'; '.join(clauses)}.")
+    return " ".join(texts)
 
 
-def _past_symptom(kind: Kind, row: ResultRow | None, incident: Incident) -> str:
-    if row:
-        return rows_symptom([row], kind, is_over=True, incident=incident)
-    if kind is Kind.LATE:  # slow and late messages raise the same alarm, and only a row shows which they were
+def _spans(incident: Incident) -> list[_Span]:
+    spans: dict[tuple[Kind, bool], _Span] = {}
+    for episode in sorted(incident.episodes, key=lambda episode: episode.begin_wall):
+        if episode.kind is not Kind.UNMEASURED:
+            key = episode.kind, bool(episode.down_shards)
+            begin_wall = spans[key].begin_wall if key in spans else episode.begin_wall
+            goes_on = episode.is_present and not incident.has_stopped
+            spans[key] = _Span(*key, begin_wall, episode.last_wall, goes_on)
+    return list(spans.values())
+
+
+def _are_apart(spans: Sequence[_Span]) -> bool:
+    if len(spans) < 2:
+        return False
+    begins, ends = [span.begin_wall for span in spans], [span.last_wall for span in spans]
+    has_ended_first = not all(span.goes_on for span in spans) and max(ends) - min(ends) > APART_S
+    return has_ended_first or max(begins) - min(begins) > APART_S
+
+
+def _span_text(span: _Span, incident: Incident, rows: Sequence[ResultRow], shown_s: float) -> str:
+    shown_s = max(shown_s, incident.duration_s)
+    begin = time_text(span.begin_wall, shown_s)
+    when = f"since {begin}" if span.goes_on else f"from {begin} to {time_text(span.last_wall, shown_s)}"
+    if span.is_outage:
+        return in_tense(f"no test client [can|could] connect {when}", not span.goes_on)
+    if span.goes_on:  # its row has the figures
+        return f"{symptom_text(span.kind)} {when}"
+    # A row has the figures of one kind, and until the failure stops only those of the present.
+    row = row_of_kind(rows, span.kind) if incident.has_stopped else None
+    is_own_row = row is not None and row_kind(row) is span.kind
+    return f"{_past_symptom(span.kind, rows if is_own_row else (), incident)} {when}"
+
+
+def _past_symptom(kind: Kind, rows: Sequence[ResultRow], incident: Incident) -> str:
+    # Slow and late messages raise the same alarm, and only a row shows which they were.
+    if kind is Kind.LATE and row_of_kind(rows, kind) is None:
         return "messages were slow or late"
-    return symptom_text(kind, is_over=True)
-
-
-def _described_kind(row: ResultRow) -> Kind | None:
-    """Return the kind of alarm that the words for this row describe."""
-    if row.state is not RowState.SLOW:
-        return row.kind
-    return Kind.UNREADABLE if row.activity is Activity.HISTORY else Kind.LATE
+    return rows_symptom(rows, kind, is_over=True, incident=incident)

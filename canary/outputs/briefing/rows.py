@@ -1,7 +1,7 @@
 """The rows of a briefing: connect, send, receive and history, and one for each function that fails.
 
 This module words each `ResultRow` that `figures.py` has chosen as a `BriefingRow`. The *leading* row is the
-one that hurts most, which the headline states.
+one that the headline states.
 
     connect   ok, 12 ms
     send      9 of 27 refused: HTTP 502
@@ -38,8 +38,7 @@ from canary.events import (
     RowState,
 )
 from canary.judge.share.leading import leading_row
-from canary.judge.share.rows import ACTIVITIES
-from canary.outputs.briefing.figures import probe_rate, result_rows
+from canary.outputs.briefing.figures import probe_rate, result_rows, row_of_kind
 from canary.outputs.briefing.functions import names_slow_part
 from canary.outputs.briefing.wordings import WORDINGS, code_text, joined, latency_text
 from canary.outputs.text import one_line, quoted
@@ -91,11 +90,7 @@ def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
     rows, has_gaps = result_rows(incident), _has_untested_nodes(incident)
     match subject := incident.subject:
         case FailingDelivery():
-            leading = leading_row(rows)
-            reason = incident.reason
-            if leading and leading.tests and leading.activity is not ACTIVITIES[incident.kind]:
-                reason = ""  # it is the error of another row
-            return briefing_rows(rows, Lookups.of(incident), reason, incident.path, has_gaps)
+            return briefing_rows(rows, Lookups.of(incident), incident, has_gaps)
         case FailingFunction():
             function_rows = [_function_row(part, incident) for part in incident.by_function]
             return (*briefing_rows(rows, has_gaps=has_gaps), *function_rows)
@@ -118,18 +113,18 @@ def _has_untested_nodes(incident: Incident) -> bool:
 def briefing_rows(
     rows: Sequence[ResultRow],
     lookups: Lookups | None = None,
-    reason: str = "",
-    path: PathEvidence | None = None,
+    incident: Incident | None = None,
     has_gaps: bool = False,
 ) -> tuple[BriefingRow, ...]:
-    """Word the rows. `reason` is the error text for the leading row, if that has none of its own.
+    """Word the rows. The row of the `incident`'s kind quotes an error, or else the one that hurts most.
 
     `has_gaps` is True if some nodes are not tested.
     """
-    leading = leading_row(rows)
+    leading = row_of_kind(rows, incident.kind) if incident else leading_row(rows)
+    reason, path = (incident.reason, incident.path) if incident else ("", None)
     worded = []
     for row in rows:
-        if row is leading:
+        if leading and row.activity is leading.activity:
             quote = row.reason or reason
         elif row.code:
             quote = ""  # the class of error is enough

@@ -13,7 +13,6 @@ A suspect that no node runs any more is in `incident.withdrawn_builds` until tes
 
 The *scope* of an incident is the conditions that separate its failed tests from the others, such as a node or
 a build. `Place` has the failing nodes. The *onset* (`onset_wall`) is when the incident's first failure began.
-`since_wall` is when its present one did, which is later after a relapse.
 """
 
 from collections.abc import Sequence
@@ -57,10 +56,6 @@ def deploys_at(incident: Incident, place: Place) -> list[Deploy]:
     deploys = list(incident.deploys)
     if place.nodes:
         deploys = [deploy for deploy in deploys if deploy.node in place.nodes]
-    if incident.since_wall > incident.onset_wall:
-        # The present failure began after the onset: it is a relapse, or of another kind. So the deploys of
-        # builds that the incident has outlasted are no longer shown.
-        deploys = [deploy for deploy in deploys if deploy.build not in incident.cleared_builds]
     return deploys
 
 

@@ -13,7 +13,7 @@ from enum import Enum
 from math import hypot
 from typing import NamedTuple
 
-from canary.events import Activity, Episode, Form, Phase, ResultRow
+from canary.events import Activity, Episode, Form, Phase, ResultRow, RowAlarm
 from canary.judge.share.leading import GROWN_FACTOR, TESTS_MIN
 from canary.judge.share.sums import summed
 from canary.outputs.briefing.advice import Remedy
@@ -155,15 +155,20 @@ def news_between(sent: Claim, claim: Claim) -> dict[News, str]:
 
 
 def _has_grown(sent: Claim, claim: Claim) -> bool:
-    """Compare the share in the headline with the highest that the same row had up to the last message.
+    """Return True if the share in the headline has grown, or that of another row that has an alarm."""
+    if claim.suspects.await_test:  # the suspect was just rolled back, and tests have yet to show the effect
+        return False
+    alarmed = [row for row in claim.rows if row.hurts and row.alarm is RowAlarm.OWN]
+    return any(_exceeds(row, sent) for row in (claim.counted, *alarmed))
+
+
+def _exceeds(present: ResultRow, sent: Claim) -> bool:
+    """Compare the share of a row with the highest that it had up to the last message.
 
     The share must pass three limits. If 20 % was sent, `GROWN_FACTOR` demands 24 %, and `GROWN_SHARE` 30 %.
     Chance demands two standard errors of both samples. For 40 %, these are 44 points with 10 tests each, so
     that is no news. With 100 tests each, they are 14 points, and it is.
     """
-    if claim.suspects.await_test:  # the suspect was just rolled back, and tests have yet to show the effect
-        return False
-    present = claim.counted
     before = _worst_row(sent, present.activity)
     if before is None or present.tests < TESTS_MIN:
         return False
