@@ -148,6 +148,10 @@ INCIDENTS = {
     "past: an account is no longer tested": failure(
         scope("user=u7"), users=FailingUsers(("u7",), 24, untested=("u7",)), resolved_wall=ONSET + 75
     ),
+    "age: all connections": failure(
+        EVERYWHERE, Kind.DETACHED, session_age_s=30.2, outages=ALL_DOWN, deploys=()
+    ),
+    "age: beside missing messages": failure(EVERYWHERE, session_age_s=300.0, resolved_wall=ONSET + 75),
     "pods: one has left": failure(ONE_NODE, left_nodes=("us-2",), resolved_wall=ONSET + 75),
     "too few nodes": failure(
         Scope((), NOTHING), Kind.UNCONNECTABLE, coverage=NodeCoverage("us", ("us-2",), 3), is_ticket=True

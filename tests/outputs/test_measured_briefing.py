@@ -293,7 +293,7 @@ def test_a_headline_has_the_times_of_the_incident_and_each_symptom_its_own():
     end = briefing(record).shortened()
     begin, first, last = (time_text(ONSET + after_s, 0.0) for after_s in (0, 30, 92))
     assert f"new connections failed, from {begin} for 2 min 9 s" in end.headline
-    assert f"; 100% of sends failed from {first} to {last}." in end.ending
+    assert f"; 100% of sends failed (refused by the chat) from {first} to {last}." in end.ending
 
 
 def test_a_fault_that_turns_into_another_keeps_its_begin():

@@ -70,6 +70,7 @@ class Remedy(Word):
     CHECK_PROXY = "check-proxy"
     AWAIT_TESTS = "await-tests"
     READ_CHAT_LOGS = "read-chat-logs"
+    CHECK_TIME_LIMIT = "check-time-limit"
     CHECK_ROLLOUT = "check-rollout"
     TRY_OTHER_ACCOUNT = "try-other-account"
 
@@ -118,6 +119,8 @@ class Findings(NamedTuple):
     """True permits the general advice of the last two `STEPS`. It is False in a spot check, which has steps
     of its own for that case."""
     rows: tuple[ResultRow, ...] = ()
+    breaks_at_age: bool = False
+    """True if the connections break at one age."""
     sessions: int = 0
     """How many sessions the test clients hold."""
     limit_code: ErrorCode | None = None

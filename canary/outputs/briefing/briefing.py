@@ -215,6 +215,7 @@ def findings_of(incident: Incident) -> Findings:
         unreached=incident.unreached_nodes,
         has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
         rows=rows,
+        breaks_at_age=incident.session_age_s is not None,
         sessions=incident.sessions,
         limit_code=incident.limit_code,
         is_alert=True,

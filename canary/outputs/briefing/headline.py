@@ -43,7 +43,7 @@ from canary.judge.place.suspects import (
 from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.briefing.figures import incident_leading_row, probe_rate, result_rows
 from canary.outputs.briefing.functions import functions_symptom, nouns_text
-from canary.outputs.briefing.row_symptoms import rows_symptom, with_code, with_share
+from canary.outputs.briefing.row_symptoms import rows_symptom, symptom_text, with_code, with_share
 from canary.outputs.briefing.rows import is_given_up
 from canary.outputs.briefing.suspect_changes import SELDOM_TESTED
 from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text, regions_text
@@ -60,7 +60,7 @@ def headline(incident: Incident, shown_s: float) -> str:
     """Return the headline, with the shards. `shown_s` is as for `briefing`."""
     clause = _state_clause(incident, shown_s)
     is_about_end = incident.recovering or incident.closed_in_doubt
-    if is_down(incident) and not is_about_end:
+    if is_down(incident) and not is_about_end and not incident.session_age_s:
         return clause  # it names the shards: `us-east is down`
     return f"{names_text(incident.shards)}: {clause}"
 
@@ -73,6 +73,11 @@ def short_headline(incident: Incident) -> str:
 def failure_clause(incident: Incident, shown_s: float) -> str:
     """Return what fails and when, such as `22% of messages do not arrive, since 22:16:57 UTC`."""
     when = _when_text(incident, shown_s)
+    if age_s := incident.session_age_s:
+        age = in_tense(f"connections [break|broke] after {duration_text(age_s)}", incident.has_stopped)
+        if incident.kind is Kind.DETACHED or is_down(incident):  # a share, or "is down", shows only a moment
+            return f"{symptom_text(Kind.DETACHED, incident.has_stopped)}: {age}, {when}"
+        when = f"and {age}, {when}"
     if path := incident.network_cause:
         if is_unreachable(incident):
             symptom = in_tense("the chat [cannot|could not] be reached", incident.has_stopped)

@@ -108,6 +108,7 @@ STEPS = (
         Remedy.UNDO_ROLLOUT,
         lambda findings: findings.suspects.rollout is not None,
     ),
+    Step("connections break at one age", Remedy.CHECK_TIME_LIMIT, lambda findings: findings.breaks_at_age),
     Step(
         "some accounts fail on every node",
         Remedy.CHECK_ACCOUNTS,

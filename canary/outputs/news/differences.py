@@ -14,6 +14,7 @@ from math import hypot
 from typing import NamedTuple
 
 from canary.events import Activity, Episode, Form, Phase, ResultRow, RowAlarm
+from canary.judge.incident.escalation import FAR_MORE_FACTOR, FAR_MORE_SHARE
 from canary.judge.share.leading import GROWN_FACTOR, TESTS_MIN
 from canary.judge.share.sums import summed
 from canary.outputs.briefing.advice import Remedy
@@ -36,7 +37,9 @@ class News(Enum):
     GRAVE = "grave"
     """It is sent within seconds."""
     WORSE = "worse"
-    """It is sent if it lasts. It ends an acknowledgement, and is logged."""
+    """It is sent after the pause between messages. It ends an acknowledgement, and is logged."""
+    MAY_PAGE = "perhaps worth a page"
+    """No update is sent until the judge has had the time to decide that."""
     ELSEWHERE = "elsewhere"
     """It is sent if it lasts, because the last message has the wrong place or lacks a kind of failure."""
     CHANGED = "changed"
@@ -99,6 +102,12 @@ DIFFERENCES = (
         {Phase.FAILING},
     ),
     Difference(
+        "the share of sends or deliveries has grown about as much as a further page needs",
+        {News.MAY_PAGE},
+        lambda sent, claim: any(_is_far_larger(row, sent) for row in claim.rows or (claim.counted,)),
+        {Phase.FAILING},
+    ),
+    Difference(
         "a further activity fails: connect, send, receive or history",
         {News.CHANGED, News.ELSEWHERE},
         lambda sent, claim: not claim.alarmed_activities <= sent.shown_activities,
@@ -122,6 +131,12 @@ DIFFERENCES = (
         "there is other advice to change production, or the advised rollback no longer has a suspect",
         {News.CHANGED},
         lambda sent, claim: _has_other_advice(sent, claim),
+        {Phase.FAILING},
+    ),
+    Difference(
+        "the age at which connections break is now known",
+        {News.CHANGED},
+        lambda sent, claim: bool(claim.incident.session_age_s) and not sent.incident.session_age_s,
         {Phase.FAILING},
     ),
     Difference(
@@ -167,13 +182,23 @@ def _exceeds(present: ResultRow, sent: Claim) -> bool:
 
     The share must pass three limits. If 20 % was sent, `GROWN_FACTOR` demands 24 %, and `GROWN_SHARE` 30 %.
     Chance demands two standard errors of both samples. For 40 %, these are 44 points with 10 tests each, so
-    that is no news. With 100 tests each, they are 14 points, and it is.
+    that is no news. With 100 tests each, they are 14 points, and it is. An exact share needs no margin.
     """
     before = _worst_row(sent, present.activity)
     if before is None or present.tests < TESTS_MIN:
         return False
-    by_chance = 2 * hypot(present.standard_error(present.share), before.standard_error(present.share))
+    errors = present.standard_error(present.share), before.standard_error(present.share)
+    by_chance = 0.0 if present.is_exact else 2 * hypot(*errors)
     return present.share >= max(GROWN_FACTOR * before.share, before.share + max(GROWN_SHARE, by_chance))
+
+
+def _is_far_larger(present: ResultRow, sent: Claim) -> bool:
+    """Half the judge's factor is enough, because it may compare with a smaller share than `sent` has."""
+    if present.activity not in (Activity.SEND, Activity.RECEIVE):
+        return False
+    before = _worst_row(sent, present.activity)
+    share = before.share if before else 0.0
+    return present.hurts and present.share >= max(FAR_MORE_FACTOR / 2 * share, share + FAR_MORE_SHARE)
 
 
 def _worst_row(claim: Claim, activity: Activity) -> ResultRow | None:

@@ -241,8 +241,8 @@ RULES = (
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
-        _STILL_FAILS,
-        lambda situation: situation.still_fails,
+        f"{_SETTLED}, and a test fails after that change and after the pause",
+        lambda situation: situation.still_fails(0.0),
         News.WORSE,
     ),
     MessageRule(
@@ -250,7 +250,7 @@ RULES = (
         {Topic.FAILURE},
         {Phase.FAILING},
         _STILL_FAILS,
-        lambda situation: situation.still_fails,
+        lambda situation: situation.still_fails(STEADY_S),
         News.ELSEWHERE,
     ),
     MessageRule(
@@ -258,7 +258,7 @@ RULES = (
         {Topic.FAILURE},
         {Phase.FAILING},
         f"{_STILL_FAILS}; it has had no relapse",
-        lambda situation: situation.still_fails and not situation.last.has_relapsed,
+        lambda situation: situation.still_fails(STEADY_S) and not situation.last.has_relapsed,
         News.CHANGED,
     ),
     # A scheduled run may start from an old copy of the journal, in which the alert is open although a later

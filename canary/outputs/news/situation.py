@@ -37,8 +37,8 @@ SETTLE_S = 5.0
 """Even a grave change waits so long. The judge may find a moment later that it is worth a page."""
 
 STEADY_S = 20.0
-"""How long tests must go on failing after any other change. During a repair, the claim changes with each
-node. And the judge pages for a far larger share only after that has lasted so long."""
+"""How long tests must go on failing after a change that is not for the worse, because the claim changes with
+each node during a repair. The judge needs as long to decide that a far larger share is worth a page."""
 
 LOCATING_S = 10.0
 """One failed test shows a relapse, but its place and share need more. Its message waits so long for them."""
@@ -203,7 +203,9 @@ class Situation:
         claim, earlier = self.subject.claim, self.earlier_change
         if claim is None:
             return None
-        never_sent = {News.OTHER_FAILURE, News.CHANGED} if self.last.has_relapsed else {News.OTHER_FAILURE}
+        never_sent = {News.OTHER_FAILURE, News.MAY_PAGE}
+        if self.last.has_relapsed:
+            never_sent.add(News.CHANGED)
         if self.news.keys() <= never_sent and not self.fails_again:
             return earlier if claim.phase is Phase.PAUSED else None  # a rare failure pauses all the time
         if earlier is None or news_between(earlier.claim, claim).keys() & {News.GRAVE, News.WORSE}:
@@ -228,9 +230,8 @@ class Situation:
     def _has_waited(self, wait_s: float) -> bool:
         return self.change is not None and self.wall >= self.change.wall + min(wait_s, self.address.pause_s)
 
-    @property
-    def still_fails(self) -> bool:
-        """True if a test has failed that was made after the pause, and `STEADY_S` after the change.
+    def still_fails(self, steady_s: float) -> bool:
+        """Return True if a test has failed that was made after the pause, and `steady_s` after the change.
 
         The clock alone never makes such an update due, because the chat may have been repaired meanwhile.
         With the defaults, the pause is 45 s up to the fourth message in a row, then 90, 180 and 300 s.
@@ -239,8 +240,9 @@ class Situation:
             return False
         doublings = min(max(self.last.in_a_row - BURST, 0), 10)  # the limit only prevents an overflow
         pause_s = min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
-        due_wall = max(self.last.wall + pause_s, self.change.wall + min(STEADY_S, pause_s))
-        return min(self.subject.claim.last_failure_wall, self.wall) >= due_wall
+        wait_s = STEADY_S if News.MAY_PAGE in self.news else steady_s
+        due_wall = max(self.last.wall + pause_s, self.change.wall + min(wait_s, pause_s))
+        return self.has_settled and min(self.subject.claim.last_failure_wall, self.wall) >= due_wall
 
     @property
     def fails_again(self) -> bool:

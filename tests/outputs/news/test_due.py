@@ -145,6 +145,8 @@ EXAMPLES = {
         (after(40, 60, having_sent(MOVED), UNCERTAIN), "the place differs"),
         (after(1, 45, having_sent(UNCERTAIN), FAILING), "other advice"),
         (after(1, 45, having_sent(DEPLOYED), replace(DEPLOYED, cleared_builds=("b2",))), "other advice"),
+        (after(40, 45, PAGED, GROWN), "has grown"),
+        (after(1, 45, PAGED, replace(FAILING, session_age_s=30.0)), "the age"),
         (after(1, 45, having_sent(PAUSED), FAILING), "during a pause"),
     ],
     Message.RECOVERING: [(at(1, PAGED, RECOVERING), "has stopped")],
@@ -242,6 +244,20 @@ def test_the_wait_of_an_update_begins_again_when_the_failure_gets_worse():
     assert waiting.change.wall == 1
     worse = changed(worse, earlier_change=waiting.change)
     assert (worse.change.wall, message_due(worse).message) == (45, Message.NOTHING)
+
+
+@pytest.mark.parametrize(("wall", "message"), [(119, Message.NOTHING), (120, Message.UPDATE)])
+def test_a_far_larger_share_leaves_the_judge_the_time_to_page(wall, message):
+    sent = having_sent(with_row(Kind.UNDELIVERED, 10, 100))
+    assert message_due(after(100, wall, sent, with_row(Kind.UNDELIVERED, 60, 100))).message is message
+
+
+@pytest.mark.parametrize("is_exact", [False, True])
+def test_an_exact_share_is_beyond_chance(is_exact):
+    now = with_row(Kind.UNDELIVERED, 8, 16)
+    rows = (replace(now.measured[0].recent[0], is_exact=is_exact),)
+    now = replace(now, measured=(ShardResults("us-east", rows, rows),))
+    assert bool(news_between(claim_of(with_row(Kind.UNDELIVERED, 4, 12)), claim_of(now))) is is_exact
 
 
 def test_a_share_that_it_has_had_before_is_no_growth():

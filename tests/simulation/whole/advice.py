@@ -34,7 +34,7 @@ RIGHT: dict[str, set[Remedy]] = {
     "oracles blind": {Remedy.CHECK_SHARED},
     "calls refused": {Remedy.CHECK_FUNCTION, *AT_NODES, *AT_ALL_NODES},
     "outage spreads": {*AT_NODES, *AT_ALL_NODES},
-    "sessions closed": {Remedy.FIND_RESTARTING, Remedy.READ_LOGS},
+    "sessions closed": {Remedy.FIND_RESTARTING, Remedy.READ_LOGS, Remedy.CHECK_TIME_LIMIT},
     "pod replaced": {Remedy.READ_LOGS},
     "link cut": OF_A_LINK,
     "unplugged": OF_A_LINK,
