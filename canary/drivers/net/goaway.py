@@ -5,6 +5,8 @@ A server announces that end with the frame GOAWAY, and then answers the requests
 no frame after GOAWAY, so httpcore would report a failure of the chat.
 """
 
+import httpcore
+
 HEADER_BYTES, PAYLOAD_BYTES_MAX = 9, 16384
 GOAWAY, NO_ERROR = 7, bytes(4)
 
@@ -18,13 +20,12 @@ class GoawayFilter:
         self._rest = b""
 
     def feed(self, data: bytes) -> bytes:
-        """Return the other frames that are complete now."""
+        """Return the other frames that are complete now. Raises httpcore.RemoteProtocolError."""
         data, frames, start = self._rest + data, list[bytes](), 0
         while len(data) - start >= HEADER_BYTES:
             size = int.from_bytes(data[start : start + 3])
-            if size > PAYLOAD_BYTES_MAX:  # no HTTP/2, which the library reports
-                self.is_ending, self._rest = True, b""
-                return b"".join(frames) + data[start:]
+            if size > PAYLOAD_BYTES_MAX:
+                raise httpcore.RemoteProtocolError("its answer is not valid HTTP/2: a frame is too large")
             frame = data[start : start + HEADER_BYTES + size]
             if len(frame) < HEADER_BYTES + size:
                 break

@@ -31,6 +31,10 @@ _FORBIDDEN = re.compile(rb"[\0\r\n]")
 OnClosed = Callable[[], Awaitable[None]]
 
 
+class _Prepared(Exception):
+    pass
+
+
 class HttpConnection:
     """Carries one request at a time, also with HTTP/2. Its owner must call `aclose`.
 
@@ -64,13 +68,33 @@ class HttpConnection:
             raise
         return cls(BackendStream(secure, measured))
 
+    async def prepare(self, url: httpx.URL) -> None:
+        """Send the preface of HTTP/2 on a new connection, so that the first request need not wait for that.
+
+        httpcore takes a hundred turns of the event loop for it, and does it only within a request. So this
+        begins one, and stops it before its first byte.
+        """
+
+        async def stop(event: str, _: object) -> None:
+            if event.endswith("send_request_headers.started"):
+                raise _Prepared
+
+        if self.stream.is_http2:
+            try:
+                with suppress(_Prepared):
+                    await self._pool.request("OPTIONS", _url_of(url), extensions={"trace": stop})
+                await self.stream.flush()
+            except BaseException:
+                await self.aclose()
+                raise
+
     async def ask(self, request: httpx.Request, on_closed: OnClosed | None = None) -> httpx.Response:
         """Send a request once, and return the answer before its body is read.
 
         `on_closed` is called when the answer is closed. This method and the body raise httpx.TransportError.
         A failure, a cancellation and an unread rest of the body close the connection.
         """
-        url, headers = request.url, request.headers.raw
+        headers = request.headers.raw
         request.extensions[HTTP_VERSION] = version = "2" if self.stream.is_http2 else "1.1"
         record_http_version(version)
         self.stream.begin_request()
@@ -79,7 +103,7 @@ class HttpConnection:
                 raise httpcore.LocalProtocolError
             asked = httpcore.Request(
                 request.method,
-                httpcore.URL(scheme=url.raw_scheme, host=url.raw_host, port=url.port, target=url.raw_path),
+                _url_of(request.url),
                 headers=headers,
                 content=await request.aread(),
                 extensions=request.extensions,
@@ -149,6 +173,10 @@ class _Body(httpx.AsyncByteStream):
             # httpcore's nested generators end only by running into the closed stream.
             while not self._is_reading and await anext(self._parts, None) is not None:
                 pass
+
+
+def _url_of(url: httpx.URL) -> httpcore.URL:
+    return httpcore.URL(scheme=url.raw_scheme, host=url.raw_host, port=url.port, target=url.raw_path)
 
 
 def _as_httpx_error(error: Exception, stream: BackendStream) -> httpx.TransportError:

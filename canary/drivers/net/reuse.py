@@ -118,8 +118,9 @@ class DialledTransport(httpx.AsyncBaseTransport):
         """
         with trio.move_on_at(needed_at):
             wait_s = needed_at + LATE_S - trio.current_time()
-            idle = await self._take_idle(_origin_of(url), wait_s, False, reserves)
-            connection = idle or await self._connect(url, None)
+            if (connection := await self._take_idle(_origin_of(url), wait_s, False, reserves)) is None:
+                connection = await self._connect(url, None)
+                await connection.http.prepare(url)
             connection.is_reserved = reserves
             await self._keep(connection)
 

@@ -32,7 +32,8 @@ class Server:
         self._nursery = nursery
         self._tls, trusted = tls_pair()
         self._tls.set_alpn_protocols(["h2", "http/1.1"])
-        self.client = httpx.AsyncClient(transport=DialledTransport(self._dial, trusted, dict, 2.5), timeout=1)
+        self.transport = DialledTransport(self._dial, trusted, dict, 2.5)
+        self.client = httpx.AsyncClient(transport=self.transport, timeout=1)
 
     async def post(self, body: bytes = b"heartbeat", **extensions: bool) -> int:
         answer = await self.client.post(URL, content=body, extensions=extensions)
@@ -71,7 +72,7 @@ class Server:
             case b"reset":
                 return http.reset_stream(stream_id, ErrorCodes.REFUSED_STREAM)
             case b"junk":
-                return await stream.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n" + bytes(5_000_000))
+                return await stream.send_all(b"HTTP/1.1 400 Bad Request\r\n\r\n")
             case b"ignored":
                 return None
             case b"slow":
@@ -92,6 +93,21 @@ async def test_a_connection_is_used_again_also_after_a_ping(server):
     await server.streams[0].send_all(PingFrame(opaque_data=bytes(8)).serialize())
     await wait_all_tasks_blocked()
     assert await server.post() == 0
+
+
+async def test_a_connection_that_was_opened_ahead_needs_no_set_up_and_has_carried_no_request(server):
+    class Turns(trio.abc.Instrument):
+        count = 0
+
+        def before_io_wait(self, timeout: float) -> None:
+            self.count += 1
+
+    await server.transport.connect_ahead(httpx.URL(URL), trio.current_time() + 1.5)
+    await trio.sleep(1.5)
+    trio.lowlevel.add_instrument(turns := Turns())
+    answer = await server.client.post(URL, content=b"heartbeat")
+    assert (answer.extensions["stream_id"], len(server.streams)) == (1, 1)
+    assert turns.count < 99
 
 
 async def test_the_answer_that_follows_an_orderly_goaway_counts(server):
