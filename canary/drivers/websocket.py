@@ -186,8 +186,11 @@ async def open_websocket(
     del refusal  # a connection lasts long
     try:
         yield websocket
-    except BaseException:
+    except BaseException as error:
         await websocket.aclose(CloseCode.GOING_AWAY)  # as a closed tab; chats count 1011 as an error
+        # Such a message may also interrupt a login, as when a room begins with its latest messages.
+        if isinstance(error, AttachError) and (too_large := _too_large(await websocket.ended())):
+            raise too_large from error
         raise
     await websocket.aclose()
 
@@ -606,11 +609,17 @@ def ended_at_login(error: ConnectionClosed, url: str) -> AttachError:
 
 def session_ended(error: ConnectionClosed) -> SessionEnded:
     """Return the error to raise after the websocket of a session was closed."""
-    if error.sent is not None and error.sent.code == CloseCode.MESSAGE_TOO_BIG and is_closed_by_us(error):
-        return MessageTooLarge(f"a message was too large for canary: {error.sent.reason}", code=CLOSED)
+    if too_large := _too_large(error):
+        return too_large
     ending = SessionEnded(how_ended(error), violation=is_violation(error))
     ending.is_orderly = chat_closed_with(error, CloseCode.GOING_AWAY, CloseCode.SERVICE_RESTART)
     return ending
+
+
+def _too_large(error: ConnectionClosed) -> MessageTooLarge | None:
+    if error.sent is None or error.sent.code != CloseCode.MESSAGE_TOO_BIG or not is_closed_by_us(error):
+        return None
+    return MessageTooLarge(f"a message was too large for canary: {error.sent.reason}", code=CLOSED)
 
 
 def chat_closed_with(error: ConnectionClosed, *codes: CloseCode) -> bool:

@@ -15,7 +15,7 @@ from websockets.server import ServerProtocol
 
 from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.network import Sockets
-from canary.drivers.websocket import open_websocket, session_ended
+from canary.drivers.websocket import MessageTooLarge, open_websocket, session_ended
 from canary.fleet.answers import is_own_matter
 from tests.drivers.conftest import accepted_websocket, open_and_close
 from tests.drivers.stream.resets import Reset
@@ -81,6 +81,16 @@ async def test_a_message_that_is_too_large_ends_the_session_and_counts_as_no_fai
     ending = session_ended(closed.value)
     assert (is_own_matter(ending), ending.violation) == (True, False)
     assert str(ending).startswith("a message was too large for canary")
+
+
+async def test_a_message_that_is_too_large_fails_no_login(odd, odd_driver, canary, autojump_clock):
+    async def serve(stream):
+        protocol = await accepted_websocket(stream)
+        await stream.send_all(b"".join(protocol.data_to_send()) + b"\x81\x7f" + (9 << 20).to_bytes(8))
+
+    odd.websocket = serve
+    with pytest.raises(MessageTooLarge):
+        await open_and_close(odd_driver.attach(canary))
 
 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
