@@ -315,7 +315,7 @@ BUGS = (
     ),
     Bug(
         "an open alert hides a second fault on its shard",
-        "judge/pager",
+        "judge/finder",
         "if alarm.tier is Tier.PAGE]:",
         "if alarm.tier is Tier.PAGE and alarm.shard not in self.paging]:",
     ),
@@ -374,7 +374,7 @@ TESTS = {
     "judge/share/heartbeats": (
         "tests/simulation/whole/test_plays.py::test_rows_have_the_exact_counts_with_two_agents",
     ),
-    "judge/pager": (
+    "judge/finder": (
         "tests/simulation/whole/test_plays.py::test_an_open_alert_does_not_stand_for_a_second_fault",
     ),
     "judge/detector/shard": (

@@ -1,6 +1,6 @@
 """The records of what fails in a chat. All times in them are Unix times.
 
-A judge reports a `FailureRecord`. The owner groups those with one cause into an `Incident`, which is stored
+A judge reports a `FailureRecord`. The judge groups those with one cause into an `Incident`, which is stored
 and sent to people. If it has grouped several, the incident lists each as a `FunctionPart`.
 """
 

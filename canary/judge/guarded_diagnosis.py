@@ -12,12 +12,12 @@ from canary.events import Alarm, FailureRecord, IncidentId, Kind
 from canary.judge.bugs import Guard
 from canary.judge.incident.by_shard import Report
 from canary.judge.incident.diagnosis import Diagnosis, FailureChanged
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.incident.plain import PlainFailures
 
 
 class GuardedDiagnosis:
-    """The open failures of one `Pager`, which passes its events to `guard` and to `plain`.
+    """The open failures of one `FailureFinder`, which passes its events to `guard` and to `plain`.
 
     Args:
         make: returns a diagnosis that continues the given failures.
@@ -29,14 +29,14 @@ class GuardedDiagnosis:
         make: Callable[[list[FailureRecord]], Diagnosis],
         carried: Sequence[FailureRecord],
         detection: Detection,
-        owner: Owner,
+        joiner: FailureJoiner,
     ) -> None:
-        self._owner = owner
+        self._joiner = joiner
         self.paging: dict[str, set[Kind]] = {}
         """The result of the last `update_paging`, which makes a new dictionary each time."""
         self._diagnosed = {failure.id: failure for failure in carried}
         """The open failures of the diagnosis as they were reported last."""
-        self.plain = PlainFailures(detection, owner.wall_offset_s, owner.new_id)
+        self.plain = PlainFailures(detection, joiner.wall_offset_s, joiner.new_id)
         self.guard = Guard("incidents", lambda: make(list(self._diagnosed.values())), self._on_bug)
 
     def page(self, alarm: Alarm) -> list[Report]:
@@ -56,7 +56,7 @@ class GuardedDiagnosis:
 
         Call it after the reports of `evaluate` were processed.
         """
-        recounted = self._store(self.guard.call(Diagnosis.recount, now, self._owner.is_ending))
+        recounted = self._store(self.guard.call(Diagnosis.recount, now, self._joiner.is_ending))
         reports = [(failure, "") for failure, _ in recounted]  # new counts are no news
         reports += self.plain.advance(now)
         return reports
@@ -88,7 +88,7 @@ class GuardedDiagnosis:
 
     def _on_bug(self, part: str, error: Exception) -> None:
         """Report a bug in the diagnosis, and continue its open failures as plain ones."""
-        self._owner.on_bug(part, error)
+        self._joiner.on_bug(part, error)
         while self._diagnosed:
             _, failure = self._diagnosed.popitem()
             self.plain.adopt(failure, self.paging)

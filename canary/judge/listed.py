@@ -14,16 +14,16 @@ from canary.events import FailureRecord, Kind, NodesListed
 from canary.judge.crashes import QUIET_S, RETURNS, CrashLoop
 from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.place.suspects import scope_nodes
 
 
 class ListedNodes:
     """Pass each `NodesListed` to `observe`, and call `advance` once in each period."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
-        self._tickets = {failure.shards[0]: failure for failure in owner.failures if failure.restarting}
+    def __init__(self, joiner: FailureJoiner) -> None:
+        self._joiner = joiner
+        self._tickets = {failure.shards[0]: failure for failure in joiner.failures if failure.restarting}
         """The open ticket of each shard. `restarting` has its nodes, and `counted_wall` the last return."""
         self._returns: dict[tuple[str, str], list[float]] = {}
         """By shard and node, the Unix times of its last returns."""
@@ -33,22 +33,22 @@ class ListedNodes:
     def observe(self, fact: NodesListed) -> None:
         self._left[fact.shard] = fact.left
         for node in fact.returned:
-            self._note_return(fact.shard, node, fact.at + self._owner.wall_offset_s)
+            self._note_return(fact.shard, node, fact.at + self._joiner.wall_offset_s)
 
     def note_crash_loop(self, loop: CrashLoop) -> None:
         """Open or continue a ticket, unless a page already reports the lost sessions."""
         if loop.shard in self._tickets or not self._pages_for_sessions(loop.shard):
-            offset_s = self._owner.wall_offset_s
+            offset_s = self._joiner.wall_offset_s
             self._report(loop.shard, loop.node, loop.first_at + offset_s, loop.last_at + offset_s)
 
     def advance(self, now: float) -> None:
         """Resolve the tickets whose nodes have not returned again for `QUIET_S`."""
-        wall = now + self._owner.wall_offset_s
+        wall = now + self._joiner.wall_offset_s
         for shard, ticket in list(self._tickets.items()):
             if wall >= ticket.counted_wall + QUIET_S:
                 del self._tickets[shard]
                 ended = self.with_left_nodes(as_resolved(ticket, wall))
-                self._owner.report(ended, f"no node has dropped out and returned for {QUIET_S:.0f} s")
+                self._joiner.report(ended, f"no node has dropped out and returned for {QUIET_S:.0f} s")
 
     def with_left_nodes(self, failure: FailureRecord) -> FailureRecord:
         """Return a recovering or resolved failure with those of its nodes that are no longer listed.
@@ -69,7 +69,7 @@ class ListedNodes:
 
     def _pages_for_sessions(self, shard: str) -> bool:
         """Return True if a page reports lost sessions on this shard, or accounts that fail (`users`)."""
-        pages = (failure for failure in self._owner.failures if not failure.is_ticket)
+        pages = (failure for failure in self._joiner.failures if not failure.is_ticket)
         return any(shard in page.shards and (page.users or Kind.DETACHED in page.kinds) for page in pages)
 
     def _note_return(self, shard: str, node: str, wall: float) -> None:
@@ -85,10 +85,10 @@ class ListedNodes:
     def _report(self, shard: str, node: str, onset_wall: float, wall: float) -> None:
         ticket = self._tickets.get(shard)
         if ticket is None:
-            ticket = new_ticket(self._owner.new_id, Kind.DETACHED, shard, onset_wall, wall)
+            ticket = new_ticket(self._joiner.new_id, Kind.DETACHED, shard, onset_wall, wall)
         is_known = node in ticket.restarting
         nodes = tuple(sorted({*ticket.restarting, node}))
         ticket = self._tickets[shard] = replace(
             ticket, restarting=nodes, counted_wall=wall, last_failure_wall=wall
         )
-        self._owner.report(ticket, "" if is_known else f"node {node} keeps dropping out and returning")
+        self._joiner.report(ticket, "" if is_known else f"node {node} keeps dropping out and returning")

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from canary.events import Kind, PeopleFound
 from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.lists import short_list_text
 
 NAMED_MAX = 6
@@ -17,9 +17,9 @@ PEOPLE_REMEDY = "give canary a room without people, or write `allow_people = tru
 class PeopleTickets:
     """Pass each `PeopleFound` to `observe`."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
-        self.tickets = {failure.shards[0]: failure for failure in owner.failures if failure.people}
+    def __init__(self, joiner: FailureJoiner) -> None:
+        self._joiner = joiner
+        self.tickets = {failure.shards[0]: failure for failure in joiner.failures if failure.people}
         """By shard."""
 
     @property
@@ -28,18 +28,18 @@ class PeopleTickets:
         return [shard for shard, one in self.tickets.items() if one.people and one.people.holds_heartbeats]
 
     def observe(self, fact: PeopleFound) -> None:
-        wall = fact.at + self._owner.wall_offset_s
+        wall = fact.at + self._joiner.wall_offset_s
         before = self.tickets.pop(fact.shard, None)
         if before is None and fact.people is None:
             return
-        ticket = before or new_ticket(self._owner.new_id, Kind.UNMEASURED, fact.shard, wall, wall)
+        ticket = before or new_ticket(self._joiner.new_id, Kind.UNMEASURED, fact.shard, wall, wall)
         ticket = replace(ticket, counted_wall=wall, last_failure_wall=wall)
         if fact.people is None:
-            self._owner.report(as_resolved(ticket, wall), "the people have left, or are allowed now")
+            self._joiner.report(as_resolved(ticket, wall), "the people have left, or are allowed now")
             return
         self.tickets[fact.shard] = replace(ticket, people=fact.people)
         news = "" if fact.people == ticket.people else f"people in the rooms: {fact.people.count}"
-        self._owner.report(self.tickets[fact.shard], news)
+        self._joiner.report(self.tickets[fact.shard], news)
 
 
 def people_warning(shard: str, rooms: Sequence[str], names: Sequence[str], is_held: bool, cost: str) -> str:

@@ -6,7 +6,7 @@ from canary.events import Kind, NodeCoverage, NodesReached
 from canary.events.fleet_memory import Shortage
 from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.first_record import new_ticket
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 
 WAIT_S = 120.0
 """A shortage must last this long. Each node that appears begins the wait again, as in a rolling restart."""
@@ -18,10 +18,10 @@ RESTART_WAIT_S = 360.0
 class TooFewNodes:
     """Pass each `NodesReached` to `observe`, and call `advance` once in each period."""
 
-    def __init__(self, owner: Owner) -> None:
-        self._owner = owner
-        self._tickets = {failure.shards[0]: failure for failure in owner.failures if failure.coverage}
-        self._shortages = owner.memory.shortages
+    def __init__(self, joiner: FailureJoiner) -> None:
+        self._joiner = joiner
+        self._tickets = {failure.shards[0]: failure for failure in joiner.failures if failure.coverage}
+        self._shortages = joiner.memory.shortages
         """By shard, the nodes of its shortage and when the wait began. It is stored for the next run."""
         self._unreported: dict[str, NodeCoverage] = {}
         """By shard, the latest shortage that is in no ticket yet."""
@@ -29,7 +29,7 @@ class TooFewNodes:
         """The shards on which this run has reached `min_nodes`."""
 
     def observe(self, fact: NodesReached) -> None:
-        wall = fact.at + self._owner.wall_offset_s
+        wall = fact.at + self._joiner.wall_offset_s
         if fact.shortage:
             self._unreported[fact.shard] = fact.shortage
             before = self._shortages.get(fact.shard)
@@ -42,10 +42,10 @@ class TooFewNodes:
             self._shortages.pop(fact.shard, None)
             if ticket := self._tickets.pop(fact.shard, None):
                 ticket = replace(ticket, counted_wall=wall, last_failure_wall=wall)
-                self._owner.report(as_resolved(ticket, wall), _news(fact.nodes, fact.min_nodes))
+                self._joiner.report(as_resolved(ticket, wall), _news(fact.nodes, fact.min_nodes))
 
     def advance(self, now: float) -> None:
-        wall = now + self._owner.wall_offset_s
+        wall = now + self._joiner.wall_offset_s
         for shard in list(self._unreported):
             wait_s = RESTART_WAIT_S if shard in self._had_enough else WAIT_S
             if shard in self._tickets or wall >= self._shortages[shard].since_wall + wait_s:
@@ -57,11 +57,11 @@ class TooFewNodes:
         before = self._tickets.get(shard)
         if before is None:
             # `coverage` marks this ticket. Its kind has no meaning.
-            before = new_ticket(self._owner.new_id, Kind.UNCONNECTABLE, shard, onset_wall, wall)
+            before = new_ticket(self._joiner.new_id, Kind.UNCONNECTABLE, shard, onset_wall, wall)
         ticket = replace(before, coverage=coverage, counted_wall=wall, last_failure_wall=wall)
         self._tickets[coverage.shard] = ticket
         news = "" if coverage == before.coverage else _news(coverage.nodes, coverage.min_nodes)
-        self._owner.report(ticket, news)
+        self._joiner.report(ticket, news)
 
 
 def _news(nodes: tuple[str, ...], min_nodes: int) -> str:

@@ -3,13 +3,13 @@
 A *fact* is an observation of the fleet, such as a send or an arrival. A *finding* is a conclusion, such as a
 verdict, an alarm or a changed incident. The main path is:
 
-    facts --> Ledger --> WayInWatch --> UserWatch --> Pager --> Owner --> findings
+    facts --> Ledger --> WayInWatch --> UserWatch --> FailureFinder --> FailureJoiner --> findings
 
     Ledger              decides what became of each heartbeat. `RemoteSenders` adds those of other agents
     WayInWatch          holds back the failures at `public_url` that the nodes may explain
     UserWatch           holds back the failures that a single account may explain
-    Pager               raises alarms, and locates the failures
-    Owner               joins the failures of all parts into incidents, and keeps the open ones
+    FailureFinder       raises alarms, and locates the failures
+    FailureJoiner       joins the failures of all parts into incidents, and keeps the open ones
 
     ProbeWatch          judges the other functions
     ListedNodes         opens a ticket for a node that keeps crashing, with the help of `Crashes`
@@ -24,7 +24,7 @@ verdict, an alarm or a changed incident. The main path is:
 Pass each fact to `observe`, and call `advance` at `next_deadline`. Both return the findings that follow.
 `observe_all` and `advance_all` do the same, but return findings about several receivers as batches (see
 `canary.judge.batches`). The agent uses these two, and calls `close_remote` at the end of a run. Only this
-module and `canary.judge.pager` pass the findings of one part to the next.
+module and `canary.judge.finder` pass the findings of one part to the next.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -73,16 +73,16 @@ from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.crashes import Crashes
 from canary.judge.detector.baseline import Baseline
+from canary.judge.finder import FailureFinder, earliest
 from canary.judge.incident.diagnosis import Diagnosis
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.incident.maintenance import CurrentMaintenance
-from canary.judge.incident.owner import Owner
 from canary.judge.incident_ids import NewId
 from canary.judge.ledger import UNKNOWN_ERROR_S, Ledger
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSenders
 from canary.judge.listed import ListedNodes
 from canary.judge.own_health.blind import Attempt, BlindDetector
-from canary.judge.pager import Pager, earliest
 from canary.judge.people import PeopleTickets
 from canary.judge.place.network import Paths
 from canary.judge.probes import ProbeWatch
@@ -153,20 +153,20 @@ class Watch:
         channels = {shard.name: shard.channels for shard in config.shards}
         self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat)
         paths = Paths(canaries, wall_offset_s)
-        self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug, memory, paths)
-        self._users = UserWatch(config, planned, spare_users, owner)
-        self._listed = ListedNodes(owner)
-        self._too_few = TooFewNodes(owner)
-        self._people = PeopleTickets(owner)
+        self._joiner = joiner = FailureJoiner(carried, probes, wall_offset_s, new_id, on_bug, memory, paths)
+        self._users = UserWatch(config, planned, spare_users, joiner)
+        self._listed = ListedNodes(joiner)
+        self._too_few = TooFewNodes(joiner)
+        self._people = PeopleTickets(joiner)
         self._shard_facts = ShardFacts(config, canaries, self._shard_of, self._listed)
 
-        self._pager = self._make_pager(config, detection, canaries, remote_senders, routes_by_shard)
-        self._detector = self._pager.detector
-        self._way_in = WayInWatch(config, self._pager.timeline, is_brief)
-        self._text_rows = TextRows(self._pager.diagnosis.guard, owner.failures)
-        self._crashes = Crashes(self._pager.timeline)
-        self._probes = ProbeWatch(config, planned, probes, is_brief, owner, self._pager, self._users)
-        self._ledger.calls.resume(owner.memory.refusals, wall_offset_s)
+        self._finder = self._make_finder(config, detection, canaries, remote_senders, routes_by_shard)
+        self._detector = self._finder.detector
+        self._way_in = WayInWatch(config, self._finder.timeline, is_brief)
+        self._text_rows = TextRows(self._finder.diagnosis.guard, joiner.failures)
+        self._crashes = Crashes(self._finder.timeline)
+        self._probes = ProbeWatch(config, planned, probes, is_brief, joiner, self._finder, self._users)
+        self._ledger.calls.resume(joiner.memory.refusals, wall_offset_s)
 
         # A stall of the agent spoils the heartbeats of a whole deadline, and maybe the only ones of a period.
         spoilt_s = max(slowest.deadline_s, period_s)
@@ -180,14 +180,14 @@ class Watch:
         self._resumed: list[Finding | Batch] = []
         """The findings of `resume`, which the next `advance` returns."""
 
-    def _make_pager(
+    def _make_finder(
         self,
         config: Config,
         detection: Detection,
         canaries: Sequence[Canary],
         remote_senders: Sequence[Canary],
         routes_by_shard: Mapping[str, Sequence[Route]],
-    ) -> Pager:
+    ) -> FailureFinder:
         readable_shards = {shard.name for shard in config.shards if shard.driver.oracles}
         make_diagnosis = partial(
             Diagnosis,
@@ -195,14 +195,14 @@ class Watch:
             min_nodes={shard.name: shard.min_nodes for shard in config.shards},
             measuring=Measuring(self._slow_from_s, readable_shards),
         )
-        return Pager(
+        return FailureFinder(
             config.heartbeat,
             detection,
             canaries,
             routes_by_shard,
-            owner=self._owner,
+            joiner=self._joiner,
             report=self._report_failure,
-            carried=list(filter(_is_of_heartbeats, self._owner.failures)),
+            carried=list(filter(_is_of_heartbeats, self._joiner.failures)),
             make_diagnosis=make_diagnosis,
             separates_shards=_has_destination_for_subset(config, self._shards),
             own_down_s=config.own_session_down_s,
@@ -216,7 +216,7 @@ class Watch:
     @property
     def trails(self) -> Mapping[IncidentId, Sequence[Trail]]:
         """The sessions to keep or replace for each open failure. The judge updates this mapping in place."""
-        return self._owner.memory.trails
+        return self._joiner.memory.trails
 
     @property
     def shards_with_people(self) -> Iterable[str]:
@@ -250,7 +250,7 @@ class Watch:
         unmoved = {name for name, url in baseline.urls.items() if self._urls.get(name) == url}
         shards = {}
         for name, shard in baseline.shards.items():
-            if Kind.LATE in self._pager.paging.get(name, ()):
+            if Kind.LATE in self._finder.paging.get(name, ()):
                 shards[name] = shard
                 continue
             kept = [known for known in shard.routes if {known.route.sender, known.route.receiver} <= unmoved]
@@ -266,7 +266,7 @@ class Watch:
         self._remote.close()
         self._meter.stop_remote()
         self._probes.end()
-        self._owner.is_ending = True
+        self._joiner.is_ending = True
         self._blind.is_stopping = True
 
     def observe(self, fact: Fact) -> list[Finding]:
@@ -277,7 +277,7 @@ class Watch:
 
     def with_deploy(self, session: Attached) -> Attached:
         """Return a session that was observed, with the deploy of its build."""
-        deploy = self._pager.timeline.builds.deploy_of(session)
+        deploy = self._finder.timeline.builds.deploy_of(session)
         return replace(session, deploy=deploy) if deploy else session
 
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
@@ -288,7 +288,7 @@ class Watch:
         if self._remote.is_needed:
             for fact in facts:
                 findings += self._take_remote(self._remote.observe(fact))
-        findings += self._pass_to_pager(self._ledger.observe_all(facts))
+        findings += self._pass_to_finder(self._ledger.observe_all(facts))
         if self._blind.is_attentive:
             findings += self._blind.observe_frequent(facts)
         return self._pass_to_meter(findings)
@@ -299,12 +299,12 @@ class Watch:
         if type(fact) is Tried:
             fact = self._as_failed_if_slow(fact)
             if fact.is_for_alert:  # it only measures the share that an open alert states
-                self._pager.observe(fact)
+                self._finder.observe(fact)
                 return []
             if self._would_prolong_page(fact):
                 return []
         findings = self._take_remote(self._remote.observe(fact)) if self._remote.is_needed else []
-        findings += self._pass_to_pager(self._ledger.observe_all((fact,)))
+        findings += self._pass_to_finder(self._ledger.observe_all((fact,)))
         findings += self._pass_to_other_parts(fact)
         self._pass_to_meter(findings)
         return [*findings, *self._probes.observe(fact, findings)]
@@ -315,7 +315,7 @@ class Watch:
             self._update_routes(fact)
         self._meter.handlers(fact)
         self._way_in.observe(fact)
-        self._pager.observe(fact)
+        self._finder.observe(fact)
         self._users.observe(fact)
         if isinstance(fact, Detached | Stalled):
             self._crashes.observe(fact)
@@ -328,14 +328,14 @@ class Watch:
             self._shard_facts.observe(fact)
         elif isinstance(fact, NodesListed):
             self._listed.observe(fact)
-            self._owner.paths.observe_listed(fact)
+            self._joiner.paths.observe_listed(fact)
         elif isinstance(fact, PeopleFound):
             self._people.observe(fact)
         elif isinstance(fact, PathMeasured):
             self._detector.observe_path(fact)
-            self._owner.paths.observe(to_nodes(fact))
+            self._joiner.paths.observe(to_nodes(fact))
         elif isinstance(fact, MaintenanceChanged):
-            self._owner.observe(fact)
+            self._joiner.observe(fact)
             self._maintenance.observe(fact)
         return ()
 
@@ -354,39 +354,40 @@ class Watch:
         findings = self._take_remote(self._remote.advance(now)) if self._remote.is_needed else []
         findings += self._resumed
         self._resumed = []
-        findings += self._pass_to_pager(self._ledger.advance_all(now))
+        findings += self._pass_to_finder(self._ledger.advance_all(now))
         findings += self._follow_idle_shards(now) if self._remote.is_needed else ()
         self._excuse_missing_results()
-        findings += self._pager.follow(self._users.sift(self._way_in.release(now)))
-        self._pager.revise(self._way_in.take_back(now))
-        findings += self._pager.follow(self._users.release(now))
+        findings += self._finder.follow(self._users.sift(self._way_in.release(now)))
+        self._finder.revise(self._way_in.take_back(now))
+        findings += self._finder.follow(self._users.release(now))
         findings += self._users.advance(now)
-        while self._owner.replaced:  # failures of heartbeats that failing accounts now explain
-            findings += self._pager.drop(self._owner.replaced.pop(), now)
+        while self._joiner.replaced:  # failures of heartbeats that failing accounts now explain
+            findings += self._finder.drop(self._joiner.replaced.pop(), now)
 
-        # 2. The pager and the watchers of nodes report their failures to `Owner`.
-        alarms = self._pager.advance(now)
+        # 2. The finder and the watchers of nodes report their failures to `FailureJoiner`.
+        alarms = self._finder.advance(now)
         for loop in self._crashes.advance(now):
             self._listed.note_crash_loop(loop)
         self._listed.advance(now)
         self._too_few.advance(now)
 
-        # 3. `Owner` makes incidents of them. Each comes after its alarm, and before its shard is OK again.
+        # 3. `FailureJoiner` makes incidents of them. Each comes after its alarm, and before its shard is OK
+        # again.
         findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
-        findings += map(self._text_rows.added_to, self._owner.advance(now))
+        findings += map(self._text_rows.added_to, self._joiner.advance(now))
         findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
         findings += self._blind.advance(now)
 
         # 4. Count the availability.
         self._pass_to_meter(findings)
-        if self._owner.is_ending and not self.unsettled:
+        if self._joiner.is_ending and not self.unsettled:
             findings += self._meter.finish(now)
         else:
             findings += self._meter.advance(now)
 
         # 5. Judge the functions. Failing heartbeats may explain their failures, so they need the findings.
         findings += self._probes.advance(now, findings)
-        findings += map(self._text_rows.added_to, self._owner.advance(now))
+        findings += map(self._text_rows.added_to, self._joiner.advance(now))
         return findings
 
     def _follow_idle_shards(self, now: float) -> list[Blind]:
@@ -394,9 +395,9 @@ class Watch:
         idle = [shard for shard in self._remote.idle_shards(now) if shard not in self._shards_with_own_sender]
         for shard in idle:
             self._detector.restart_measurement(shard)
-        if not self._idle_reasons or self._owner.is_ending:
+        if not self._idle_reasons or self._joiner.is_ending:
             return []
-        explained = {one for one in idle if self._pager.paging.get(one) or self._maintenance.covers(one)}
+        explained = {one for one in idle if self._finder.paging.get(one) or self._maintenance.covers(one)}
         return self._blind.observe_idle({one: self._idle_reasons[one] for one in idle}, explained, now)
 
     def _excuse_missing_results(self) -> None:
@@ -410,22 +411,22 @@ class Watch:
     def next_deadline(self) -> float | None:
         return earliest(
             self._ledger.next_deadline(),
-            self._pager.next_deadline(),
-            self._owner.next_deadline(),
+            self._finder.next_deadline(),
+            self._joiner.next_deadline(),
             self._blind.next_deadline(),
             self._remote.next_deadline(),
             self._probes.next_deadline(),
         )
 
     def _report_failure(self, failure: FailureRecord, news: str) -> None:
-        self._owner.report(self._shard_facts.added_to(failure, self._pager.timeline), news)
+        self._joiner.report(self._shard_facts.added_to(failure, self._finder.timeline), news)
 
-    def _pass_to_pager(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
-        """Pass findings of the ledger to the pager, except those that are held back."""
-        return self._pager.follow(self._users.sift(self._way_in.sift(findings)))
+    def _pass_to_finder(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
+        """Pass findings of the ledger to the finder, except those that are held back."""
+        return self._finder.follow(self._users.sift(self._way_in.sift(findings)))
 
     def _slow_from_s(self, shard: str, route: Route) -> float:
-        # `_make_pager` needs this function before the detector exists.
+        # `_make_finder` needs this function before the detector exists.
         return self._detector.slow_from_s(shard, route)
 
     def _as_failed_if_slow(self, call: Tried) -> Tried:
@@ -444,7 +445,7 @@ class Watch:
         The chat had asked canary to wait. That does not show that it still refuses the call.
         """
         shard = self._shard_of.get(call.canary, "")
-        return call.is_unsent and CALL_RULES[call.aspect].kind in self._pager.paging.get(shard, ())
+        return call.is_unsent and CALL_RULES[call.aspect].kind in self._finder.paging.get(shard, ())
 
     def _pass_to_meter(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         """Count the findings for the availability, and return the same list."""
@@ -466,11 +467,11 @@ class Watch:
                     # The other agent's clock may be unknown, so the heartbeat may have been sent up to
                     # `UNKNOWN_ERROR_S` earlier. Empty `routes` mean that the present ones apply.
                     routes = self._roster.former_routes(heartbeat.shard, heartbeat.due_at - UNKNOWN_ERROR_S)
-                    findings += [finding, *self._pass_to_pager(self._ledger.expect_remote(finding, routes))]
+                    findings += [finding, *self._pass_to_finder(self._ledger.expect_remote(finding, routes))]
                 case RemoteAcceptance():
                     self._ledger.date_acceptance(finding.heartbeat, finding.at)
                 case Acked() | Received():
-                    findings += self._pass_to_pager(self._ledger.observe_all((finding,)))
+                    findings += self._pass_to_finder(self._ledger.observe_all((finding,)))
                 case SearchDue() | Skipped():
                     findings.append(finding)
         return findings

@@ -1,4 +1,4 @@
-"""Keeps the tests through the way in from the pager while a fault of the nodes explains them.
+"""Keeps the tests through the way in from the finder while a fault of the nodes explains them.
 
 In a shard with `public_url`, one canary connects through the ingress or load balancer, at the node `WAY_IN`.
 Its connections end on real nodes, so it fails with them. The canaries on the nodes locate such a fault, and
@@ -68,9 +68,9 @@ REFUSED_IN_A_ROW = 5
 
 
 class WayInWatch:
-    """Pass the ledger's findings through `sift` on their way to the pager, and each fact to `observe`.
+    """Pass the ledger's findings through `sift` on their way to the finder, and each fact to `observe`.
 
-    At least once in each period, pass the results of `release` and `take_back` to the pager. Nothing is
+    At least once in each period, pass the results of `release` and `take_back` to the finder. Nothing is
     held in a spot check (`is_brief`), which could end before its release.
     """
 
@@ -308,7 +308,7 @@ def _is_of_connections(test: Test) -> bool:
 
 
 def _excused(test: Test) -> list[Test]:
-    """Return what the pager gets in place of a test. It waits for the last state of each delivery."""
+    """Return what the finder gets in place of a test. It waits for the last state of each delivery."""
     if isinstance(test, Trial) or test.live is Live.OVERDUE:
         return []
     return [test if test.live is Live.EXPECTED else _as_excused(test)]

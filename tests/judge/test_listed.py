@@ -5,17 +5,17 @@ from msgspec.structs import replace
 from canary.events import Change, IncidentId, NodesListed
 from canary.judge.bugs import raise_bug
 from canary.judge.incident.across_agents import are_one_incident
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.listed import QUIET_S, ListedNodes
 
 
 def changes(*returns_at, until=0.0, carried=()):
-    owner = Owner(carried, (), 0.0, lambda _: IncidentId("i1"), raise_bug)
-    judge = ListedNodes(owner)
+    joiner = FailureJoiner(carried, (), 0.0, lambda _: IncidentId("i1"), raise_bug)
+    judge = ListedNodes(joiner)
     for at in returns_at:
         judge.observe(NodesListed("chat", at, 3, (), ("a",)))
     judge.advance(until)
-    return owner.advance(max(until, *returns_at))
+    return joiner.advance(max(until, *returns_at))
 
 
 def test_returns_that_are_far_apart_are_no_ticket():

@@ -34,7 +34,7 @@ from canary.events import (
 )
 from canary.judge.bugs import raise_bug
 from canary.judge.incident.carry_over import can_continue
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.users import UserWatch
 from canary.judge.users.shard import ShardUsers
 from tests.support.plan_configs import config, plan, shard
@@ -52,8 +52,8 @@ class World:
     def __init__(
         self, carried: Sequence[Incident] = (), canaries: Sequence[Canary] = PLAN.canaries, on_bug=raise_bug
     ) -> None:
-        self.owner = Owner(carried, (), 0.0, lambda wall: IncidentId(f"{wall}"), on_bug)
-        self.judge = UserWatch(PLAN.config, canaries, PLAN.spare_users, self.owner)
+        self.joiner = FailureJoiner(carried, (), 0.0, lambda wall: IncidentId(f"{wall}"), on_bug)
+        self.judge = UserWatch(PLAN.config, canaries, PLAN.spare_users, self.joiner)
         self.fails: Callable[[str, str], bool] = lambda user, host: False
         self.now = 1000.0
         self.users = {name: name for name in (ONE, TWO, THREE)}
@@ -79,7 +79,7 @@ class World:
                 refusal = Trial(Aspect.SEND, Kind.REJECTED, Route(name, name), now, now, LABELS)
                 self.counted += self.judge.sift([refusal])
             self.counted += self.judge.release(now)
-            for finding in self.judge.advance(now) + self.owner.advance(now):
+            for finding in self.judge.advance(now) + self.joiner.advance(now):
                 self._follow(finding)
 
     def _follow(self, finding: object) -> None:
@@ -346,11 +346,11 @@ def test_a_heartbeat_that_reaches_some_receivers_never_waits():
 def test_maintenance_holds_the_alert_back():
     world = World()
     window = MaintenanceWindow("w", 0.0, 9000.0, ("east",), "migration")
-    world.owner.observe(MaintenanceChanged(window, False, world.now))
+    world.joiner.observe(MaintenanceChanged(window, False, world.now))
     world.break_users(TWO)
     world.run(60)
     assert world.incident.alerted_wall is None
-    world.owner.observe(MaintenanceChanged(window, True, world.now))
+    world.joiner.observe(MaintenanceChanged(window, True, world.now))
     world.run(16)
     assert world.incident.alerted_wall is not None
 

@@ -28,7 +28,7 @@ from canary.events import (
 )
 from canary.functions import TEXT
 from canary.judge.batches import Batch, flat
-from canary.judge.pager import Pager
+from canary.judge.finder import FailureFinder
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
 
 PLAN = plan_with([], detection=Detection(resolve_hold_s=5.0), oracles=tuple(Oracle))
@@ -136,8 +136,10 @@ def test_the_same_facts_at_the_same_times_give_the_same_findings():
 
 
 def test_a_session_that_is_reported_again_after_a_gap_is_no_new_connection(monkeypatch):
-    fleet, observed, observe = AuditedFleet(PLAN).run(10), [], Pager.observe
-    monkeypatch.setattr(Pager, "observe", lambda pager, fact: (observed.append(fact), observe(pager, fact)))
+    fleet, observed, observe = AuditedFleet(PLAN).run(10), [], FailureFinder.observe
+    monkeypatch.setattr(
+        FailureFinder, "observe", lambda finder, fact: (observed.append(fact), observe(finder, fact))
+    )
     canary = PLAN.canaries[0].name
     for connection in ("first", "first", "second"):
         fleet.put(TEXT, Detached(canary, fleet.now, "closed early", bug=True))

@@ -1,9 +1,9 @@
 """Turns alarms into incidents. Begin with `forward.py`, which has the pass and follows an example.
 
-Several judges each report *failures*. The `Owner` joins those with one cause into an incident:
+Several judges each report *failures*. The `FailureJoiner` joins those with one cause into an incident:
 
     heartbeats, probes --> Diagnosis (after a bug: plain.py) --+
-    visits --------------> canary.judge.users -----------------+--> failures --> Owner --> events
+    visits --------------> canary.judge.users -----------------+--> failures --> FailureJoiner --> events
     pods ----------------> canary.judge.listed ----------------+
 
 Each cause is one incident. A node that dies refuses sends, ends sessions and loses messages: that is one
@@ -27,7 +27,7 @@ What runs the pass:
 
 From failures to incidents:
 
-    owner.py             joins the failures of all judges, and emits the events
+    joiner.py            joins the failures of all judges, and emits the events
     failure_group.py     the joined failures of one incident
     maintenance.py       holds its alert back
     carry_over.py        continues it after a restart of the agent

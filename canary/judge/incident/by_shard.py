@@ -9,8 +9,8 @@ Both diagnoses return `FailureRecord`s. In this module, a *failure* is one of al
 *record* is one of a single shard. A shard's *readers* are the destinations that get it without the others.
 `record_homes.py` decides in which failure each record is stored, which is its *home*.
 
-`Pager` passes the events to `observe` and calls `advance`. Before it reports failures, it passes them through
-`store_records` and then `with_records`.
+`FailureFinder` passes the events to `observe` and calls `advance`. Before it reports failures, it passes them
+through `store_records` and then `with_records`.
 """
 
 from collections.abc import Callable, Sequence
@@ -38,7 +38,7 @@ from canary.judge.bugs import Guard
 from canary.judge.incident.changes import RECOUNTED
 from canary.judge.incident.course.phases import as_resolved
 from canary.judge.incident.diagnosis import Diagnosis, FailureChanged
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.incident.record_homes import RecordHomes
 
 PART = "incidents of single shards"
@@ -58,10 +58,14 @@ class ShardDiagnoses:
     """
 
     def __init__(
-        self, canaries: Sequence[Canary], make: MakeDiagnosis, carried: Sequence[FailureRecord], owner: Owner
+        self,
+        canaries: Sequence[Canary],
+        make: MakeDiagnosis,
+        carried: Sequence[FailureRecord],
+        joiner: FailureJoiner,
     ) -> None:
         self._make = make
-        self._owner = owner
+        self._joiner = joiner
         self._changed: list[FailureChanged] = []
         """The changes of records that `store_records` has not stored yet."""
         self._canaries = canaries
@@ -85,11 +89,11 @@ class ShardDiagnoses:
 
     def _on_bug(self, shard: str, part: str, error: Exception) -> None:
         """Report the bug, and discard the records of the shard. Its readers then get the whole failure."""
-        self._owner.on_bug(part, error)
+        self._joiner.on_bug(part, error)
         # In place, because this may run inside `self._changed += guard.call(...)`.
         self._changed[:] = [changed for changed in self._changed if shard not in changed.failure.shards]
         for name in self._homes.discard_shard(shard):
-            self._owner.memory.trails.pop(name, None)
+            self._joiner.memory.trails.pop(name, None)
 
     def observe(self, event: Fact | Finding | Batch) -> None:
         """Pass an event to the diagnosis of its shard. A stall concerns all."""
@@ -115,7 +119,7 @@ class ShardDiagnoses:
         for guard in self.guards.values():
             guard.advance(now)
             self._changed += guard.call(Diagnosis.advance, now) or ()
-            self._changed += guard.call(Diagnosis.recount, now, self._owner.is_ending) or ()
+            self._changed += guard.call(Diagnosis.recount, now, self._joiner.is_ending) or ()
 
     def store_records(self, reports: Sequence[Report], now: float) -> list[Report]:
         """Store the changed records in their homes, and return the reports that are due.
@@ -125,7 +129,7 @@ class ShardDiagnoses:
         if not self.guards or not (reports or self._changed):
             return list(reports)
         self._homes.failures |= {failure.id: failure for failure, _ in reports}
-        wall = now + self._owner.wall_offset_s
+        wall = now + self._joiner.wall_offset_s
         news_of = self._store_changes(wall)
         self._homes.update_copies(wall)
         # An old failure is reported seldom unless it has news. So the news of a record count as its own.
@@ -163,7 +167,7 @@ class ShardDiagnoses:
         home = self._homes.choose_home(record, old_home)
         has_moved = home != old_home
         if home is None or record.resolved_wall is not None:
-            self._stop_diagnosing(record, wall - self._owner.wall_offset_s)
+            self._stop_diagnosing(record, wall - self._joiner.wall_offset_s)
         if old_home is not None and has_moved:  # the alert under its old home must end
             self._homes.store(old_home, as_resolved(record, wall))
             news_of[old_home] = RECOUNTED
@@ -174,7 +178,7 @@ class ShardDiagnoses:
 
     def _stop_diagnosing(self, record: FailureRecord, now: float) -> None:
         self.guards[record.shards[0]].call(Diagnosis.drop, record.id, now)
-        self._owner.memory.trails.pop(record.id, None)
+        self._joiner.memory.trails.pop(record.id, None)
 
     def drop(self, failure: IncidentId, now: float) -> None:
         """Stop following a failure and its records."""

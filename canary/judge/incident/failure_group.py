@@ -1,8 +1,8 @@
 """The failures of one open incident: which belong to it, when it pages again, and its joint record.
 
-The `Owner` has one `FailureGroup` for each open incident, with at most one failure of each function. The
-heartbeats count as the function `TEXT`. One failure *leads*: it gives the alert its kind and place. A failure
-of text is *replaced* by one with `users` if it turns out to follow certain accounts.
+The `FailureJoiner` has one `FailureGroup` for each open incident, with at most one failure of each function.
+The heartbeats count as the function `TEXT`. One failure *leads*: it gives the alert its kind and place. A
+failure of text is *replaced* by one with `users` if it turns out to follow certain accounts.
 
 A *fault* is a failure in the form that `cause/rule.py` compares. A *recount* is an event without news, which
 only updates the counts.
@@ -122,7 +122,7 @@ class FailureGroup:
     def add(self, failure: FailureRecord, news: str, opens_at: float) -> list[FailureRecord]:
         """Store the present state of a failure, and return the open failures that it replaces.
 
-        `news` and `opens_at` are as for `Owner.report`.
+        `news` and `opens_at` are as for `FailureJoiner.report`.
         """
         if self.reported is None:
             self._paged_share = failure.current.share

@@ -1,6 +1,6 @@
 """Failures without a diagnosis: they page and end while a bug keeps `Diagnosis` from working.
 
-The `Pager` gets such a *plain* failure in two ways:
+The `FailureFinder` gets such a *plain* failure in two ways:
 
 * `page`: the diagnosis has failed on an alarm. The record has only the kinds and shards of its alarms.
 * `adopt`: the diagnosis has failed while a failure was open. The record keeps what was found until then.

@@ -1,10 +1,10 @@
 """Does each function of the chat work? Each function of each shard has a judge. Begin with `function`.
 
-The judge of a function treats a probe as a heartbeat. So it uses the same ledger and the same `Pager`, with
-two steps between them. *Text* means the heartbeats, as opposed to the functions. A *prober* is a user that
-makes probes, and a *group* is one function on one shard.
+The judge of a function treats a probe as a heartbeat. So it uses the same ledger and the same
+`FailureFinder`, with two steps between them. *Text* means the heartbeats, as opposed to the functions. A
+*prober* is a user that makes probes, and a *group* is one function on one shard.
 
-    ProbeFact -> Ledger -> Results -> Excuses -> Pager -> Owner
+    ProbeFact -> Ledger -> Results -> Excuses -> FailureFinder -> FailureJoiner
                            |          '-> Probed
                            '-> Pace -> ProbesDue
 
@@ -20,7 +20,7 @@ makes probes, and a *group* is one function on one shard.
     latest_results   whether the function fails now, for the pace
     ticks            the moments at which extra probes begin
     short_form       decides whether the short extra probes of catch-up count
-    translation      turns a failure of the pager into one of the function, and back
+    translation      turns a failure of the finder into one of the function, and back
     accounts         reports the users of the probes that fail as accounts
     delays           how soon a function that stops raises its alert, for `canary config`
     budget           shares the budgets of false alarms

@@ -1,18 +1,18 @@
-"""Judges one function on one shard, with the ledger and the pager that also judge heartbeats.
+"""Judges one function on one shard, with the ledger and the finder that also judge heartbeats.
 
 The fleet reports a probe with the facts of a heartbeat (`Sent`, `Acked`, `Received` and so on), each wrapped
 in a `ProbeFact`. For an edit, `Sent` and `Acked` are the call that edits, and `Received` is another user
 seeing the new text. A `ProbeStep` reports each single call or wait. `FunctionWatch` joins these parts:
 
-    Ledger    turns the facts into findings, as for heartbeats
-    Results   collects the findings and steps of each probe into one `Probed`, for the outputs
-    Excuses   removes the failures that a restart, failing heartbeats or a failing account explain
-    Pager     decides from the remaining findings whether the function fails, and calls `_report`
-    Pace      requests extra probes after a failure
-    Owner     joins the failures of all functions into incidents, and outlasts this judge
+    Ledger         turns the facts into findings, as for heartbeats
+    Results        collects the findings and steps of each probe into one `Probed`, for the outputs
+    Excuses        removes the failures that a restart, failing heartbeats or a failing account explain
+    FailureFinder  decides from the remaining findings whether the function fails, and calls `_report`
+    Pace           requests extra probes after a failure
+    FailureJoiner  joins the failures of all functions into incidents, and outlasts this judge
 
 A probe that is *void* or *excused* counts neither for nor against the function. If no probe counts for a long
-time, the pager's detector raises the alarm `unmeasured`. `restart_measurement` makes that time begin anew.
+time, the finder's detector raises the alarm `unmeasured`. `restart_measurement` makes that time begin anew.
 """
 
 import dataclasses
@@ -53,10 +53,10 @@ from canary.events import (
     Unanswered,
 )
 from canary.judge.batches import Batch, flat
+from canary.judge.finder import FailureFinder, earliest
 from canary.judge.incident.diagnosis import Diagnosis
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.ledger import Ledger
-from canary.judge.pager import Pager, earliest
 from canary.judge.probes.budget import PROBE_WEIGHTS, detection_of_function
 from canary.judge.probes.causes import OtherCauses
 from canary.judge.probes.excuses import Excuses
@@ -94,7 +94,7 @@ class FunctionWatch:
 
     A group is one function on one shard, and `groups` are all those of the agent. `is_brief` is True in a
     spot check and a gate. The caller keeps `health`, the state of the shard's heartbeats, up to date. The
-    failures of this function that `owner` has open are continued.
+    failures of this function that `joiner` has open are continued.
     """
 
     def __init__(
@@ -103,13 +103,13 @@ class FunctionWatch:
         group: ProbeGroup,
         groups: Sequence[ProbeGroup],
         is_brief: bool,
-        owner: Owner,
+        joiner: FailureJoiner,
         health: TextHealth,
     ) -> None:
         of_shard = dataclasses.replace(config.detection, session_down_s=config.session_down_s(group.shard))
         detection = detection_of_function(of_shard, group, len(groups))
         timing = _timing_of(config, group)
-        self._group, self._owner, self._health = group, owner, health
+        self._group, self._joiner, self._health = group, joiner, health
         self._ledger = Ledger(
             group.canaries,
             group.routes,
@@ -118,28 +118,28 @@ class FunctionWatch:
             oracles={group.shard: ()},  # a probe is not looked up
             kept=KEPT,
         )
-        self._results = Results(group, owner.wall_offset_s)
-        self._results.has_worked = group.function.name in owner.memory.functions.get(group.shard, ())
+        self._results = Results(group, joiner.wall_offset_s)
+        self._results.has_worked = group.function.name in joiner.memory.functions.get(group.shard, ())
         self._causes = OtherCauses(group, health, detection.session_down_s)
         self._excuses = Excuses(group, self._causes, detection.session_down_s, is_brief)
         self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session after waiting `AWAITED_S` for the result."""
-        self._translation = FailureTranslation(group, owner)
+        self._translation = FailureTranslation(group, joiner)
         groups_of_shard = [peer for peer in groups if peer.shard == group.shard]
         self._gather_s = GATHER_S if len(groups_of_shard) > 1 else 0.0
-        self._pager = self._make_pager(config, timing, detection)
+        self._finder = self._make_finder(config, timing, detection)
         self._advanced_at = -inf
         self._last_stall = Stalled(-inf, 0.0)  # none yet
 
-    def _make_pager(self, config: Config, timing: Heartbeats, detection: Detection) -> Pager:
+    def _make_finder(self, config: Config, timing: Heartbeats, detection: Detection) -> FailureFinder:
         group = self._group
-        pager = Pager(
+        finder = FailureFinder(
             timing,
             detection,
             group.canaries,
             {group.shard: group.routes},
-            owner=self._owner,
+            joiner=self._joiner,
             report=self._report,
             carried=self._translation.carried,
             weights=PROBE_WEIGHTS,
@@ -153,8 +153,8 @@ class FunctionWatch:
             ),
         )
         # Extra probes are much closer together than the period, and each refused one must count.
-        pager.detector.divide_sends(min(REFUSED_S, group.function.period_s))
-        return pager
+        finder.detector.divide_sends(min(REFUSED_S, group.function.period_s))
+        return finder
 
     def observe(self, fact: ProbeFact | Attached | Stalled) -> None:
         """Process a fact of this group's probes, a new session of the shard's canaries, or a stall.
@@ -167,7 +167,7 @@ class FunctionWatch:
             # Take the node's build from this canary. The function's own users report it only with their next
             # probe, which may be many minutes away.
             for user in self._results.users_on(fact.node):
-                self._pager.timeline.builds.note_build(replace(fact, canary=user))
+                self._finder.timeline.builds.note_build(replace(fact, canary=user))
         else:
             self._last_stall = fact
             self._pass_fact(fact)
@@ -181,19 +181,19 @@ class FunctionWatch:
         if self._is_excused_by_page(now):
             # The probes are excused, so nothing is measured. The incident of the heartbeats reports that
             # already.
-            self._pager.detector.restart_measurement(self._group.shard)
-        self._pager.follow([*self._excuses.release(now)])
+            self._finder.detector.restart_measurement(self._group.shard)
+        self._finder.follow([*self._excuses.release(now)])
         self._pass_findings(self._ledger.advance_all(now))
         results = self._report_results(now)
-        self._pager.advance(now)
-        has_incident = bool(self._pager.paging)
+        self._finder.advance(now)
+        has_incident = bool(self._finder.paging)
         return [*results, *self._pace.advance(now, has_incident, self._health.new_build_at)]
 
     def next_deadline(self) -> float:
         """Return when to call `advance` next. The first call is due at once."""
         if not self._has_advanced:
             return -inf
-        deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
+        deadline = earliest(self._ledger.next_deadline(), self._finder.next_deadline())
         evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + EVALUATION_GAP_S)
         return min(evaluate_at, self._pace.due_at, self._excuses.due_at, self._results.due_at)
 
@@ -213,7 +213,7 @@ class FunctionWatch:
             self._pace.note_result(result, self._state_of(result), now)
             self._interrupted.discard(result.id)
             self._translation.note_result(result)
-        return self._excuses.settle(results, self._results.open.keys(), self._owner.is_ending)
+        return self._excuses.settle(results, self._results.open.keys(), self._joiner.is_ending)
 
     def _state_of(self, result: Probed) -> ProbeState:
         """Return the result of a probe as `Pace` needs it.
@@ -332,7 +332,7 @@ class FunctionWatch:
         if step.is_stale_setting:
             self._results.has_worked = False  # it has worked with settings that no longer apply
         if not self._results.has_worked:
-            self._pager.detector.restart_measurement(self._group.shard)
+            self._finder.detector.restart_measurement(self._group.shard)
         probe = self._results.open.get(probe_id)
         if probe is None or not probe.is_accepted:
             return  # a `Refused` follows
@@ -359,24 +359,24 @@ class FunctionWatch:
         self._pass_fact(Refused(probe_id, at, reason, excused=True))
 
     def _pass_fact(self, fact: Fact) -> None:
-        """Pass a fact to the ledger and to the pager."""
+        """Pass a fact to the ledger and to the finder."""
         self._pass_findings(self._ledger.observe_all((fact,)))
-        self._pager.observe(fact)
+        self._finder.observe(fact)
 
     def _pass_findings(self, findings: Iterable[Finding | Batch]) -> None:
-        """Pass findings of the ledger through `Results` and `Excuses` to the pager."""
+        """Pass findings of the ledger through `Results` and `Excuses` to the finder."""
         # `Results` comes first, because the outputs also show a failure that is excused and does not page.
         addressed = self._results.observe(flat(findings))
         # Short probes leave out a long wait, without which the failure may not show. So they count only once
         # one of them has failed.
         uncounted = self._pace.short_form.uncounted
         counted = (finding for finding in addressed if probe_of(finding) not in uncounted)
-        # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
-        self._pager.follow(list(self._excuses.filter(counted)))
+        # Only `FailureFinder.advance` changes incidents, so nothing that `follow` returns is needed.
+        self._finder.follow(list(self._excuses.filter(counted)))
 
     def _report(self, failure: FailureRecord, news: str) -> None:
         opens_at = self._advanced_at + self._gather_s
-        self._owner.report(self._translation.for_owner(failure), news, opens_at)
+        self._joiner.report(self._translation.for_joiner(failure), news, opens_at)
 
 
 def _timing_of(config: Config, group: ProbeGroup) -> Heartbeats:

@@ -23,7 +23,7 @@ from canary.events import (
     sender_of,
 )
 from canary.judge.bugs import Guard
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.probes.function import FunctionWatch
 from canary.judge.probes.results import configured_ends
 from canary.probe_plan import ProbeGroup
@@ -38,12 +38,12 @@ class GuardedFunction:
     Pass the facts to `observe`, then call `update_due_at`, and call `advance` at `due_at`.
     """
 
-    def __init__(self, group: ProbeGroup, owner: Owner, make: Callable[[], FunctionWatch]) -> None:
+    def __init__(self, group: ProbeGroup, joiner: FailureJoiner, make: Callable[[], FunctionWatch]) -> None:
         self.group = group
         self.due_at = -inf
         self.unreported: dict[HeartbeatId, Heartbeat | Skipped] = {}
         """The probes that have begun and have no result yet."""
-        self._wall_offset_s = owner.wall_offset_s
+        self._wall_offset_s = joiner.wall_offset_s
         self._ends = configured_ends(group)
         """The region and node of each user of this function."""
         self._senders = {route.sender for route in group.routes}
@@ -51,7 +51,7 @@ class GuardedFunction:
         """The users of all the shard's functions. The id of a probe may name any of them as its sender."""
         for team in group.teams:
             self._probe_users.update(user.name for user in team.all_users)
-        self._guard = Guard(f"judge of {group.function.name} on {group.shard}", make, owner.on_bug)
+        self._guard = Guard(f"judge of {group.function.name} on {group.shard}", make, joiner.on_bug)
 
     def owns(self, wrapped: ProbeFact) -> bool:
         """Return True if a fact of this function is about this shard, and about users that the plan has."""

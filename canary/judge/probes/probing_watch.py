@@ -26,8 +26,8 @@ from canary.events import (
 )
 from canary.functions import TEXT, Trait
 from canary.judge.batches import Batch
-from canary.judge.incident.owner import Owner
-from canary.judge.pager import Pager
+from canary.judge.finder import FailureFinder
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.probes.accounts import ProbeAccounts
 from canary.judge.probes.function import FunctionWatch
 from canary.judge.probes.guarded import GuardedFunction
@@ -39,7 +39,7 @@ from canary.probe_plan import ProbeGroup
 class ProbeWatch:
     """The judges of all functions of one agent.
 
-    `text` is the pager of the heartbeats, which test text messages. `owner` groups failures into incidents.
+    `text` is the finder of the heartbeats, which test text messages. `joiner` groups failures into incidents.
 
     Pass each `ProbeFact` to `observe_probe`, and all other facts to `observe`. Call `observe` and `advance`
     after the heartbeats were judged, and with their findings. Their newest alarm then excuses the probes.
@@ -53,11 +53,11 @@ class ProbeWatch:
         canaries: Sequence[Canary],
         groups: Sequence[ProbeGroup],
         is_brief: bool,
-        owner: Owner,
-        text: Pager,
+        joiner: FailureJoiner,
+        text: FailureFinder,
         users: UserWatch,
     ) -> None:
-        self._owner, self._text = owner, text
+        self._joiner, self._text = joiner, text
         probed_shards = {group.shard for group in groups}
         self._health = {shard: TextHealth(config, canaries, shard, text.timeline) for shard in probed_shards}
         self._note_alarms(self._health, suspected=(), at=-inf)  # those that an earlier run has left paging
@@ -67,8 +67,8 @@ class ProbeWatch:
         self._judges: list[GuardedFunction] = []
         self._judges_by_function: dict[str, list[GuardedFunction]] = {}
         for group in groups:
-            make = partial(FunctionWatch, config, group, groups, is_brief, owner, self._health[group.shard])
-            judge = GuardedFunction(group, owner, make)
+            make = partial(FunctionWatch, config, group, groups, is_brief, joiner, self._health[group.shard])
+            judge = GuardedFunction(group, joiner, make)
             self._judges.append(judge)
             self._judges_by_function.setdefault(group.function.name, []).append(judge)
         self._first_due_at = -inf if groups else inf
@@ -80,7 +80,7 @@ class ProbeWatch:
     @property
     def unsettled(self) -> int:
         """The number of probes that await their result, and of incidents that await their first event."""
-        return self._owner.unsettled + sum([len(judge.unreported) for judge in self._judges])
+        return self._joiner.unsettled + sum([len(judge.unreported) for judge in self._judges])
 
     def end(self) -> None:
         """Make all judges due at the end of a run, so that they report the results that they hold back."""

@@ -1,6 +1,6 @@
-"""Translates between the pager's failures and those of a function, as the `Owner` has them.
+"""Translates between the finder's failures and those of a function, as the `FailureJoiner` has them.
 
-The pager judges probes as heartbeats. Its failures lack the function's name, the error of the probes, and
+The finder judges probes as heartbeats. Its failures lack the function's name, the error of the probes, and
 whether a rate limit has refused them. It also counts each result that has missed its deadline as
 `UNDELIVERED`, while the failure of a function is `LATE` if the results arrive after all.
 """
@@ -8,7 +8,7 @@ whether a rate limit has refused them. It also counts each result that has misse
 from msgspec.structs import replace
 
 from canary.events import FailureRecord, Kind, Probed, ProbeStep
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.probes.results import is_failed_call
 from canary.probe_plan import ProbeGroup
 
@@ -19,11 +19,11 @@ MISSED = (Kind.UNDELIVERED, Kind.LATE)
 class FailureTranslation:
     """The failures of one group. Pass each step to `note_step`, and each result to `note_result`."""
 
-    def __init__(self, group: ProbeGroup, owner: Owner) -> None:
+    def __init__(self, group: ProbeGroup, joiner: FailureJoiner) -> None:
         self._function = group.function
-        carried = _open_failures(owner, group)
+        carried = _open_failures(joiner, group)
         self.carried = [_as_pager_counts(failure) for failure in carried]
-        """The failures that `owner` has open at the start, for the pager to continue."""
+        """The failures that `joiner` has open at the start, for the finder to continue."""
         self._is_rate_limited = any(failure.is_rate_limited for failure in carried)
         """Whether the last call that failed was refused by a rate limit."""
         self._error = carried[0].reason if carried else ""
@@ -41,8 +41,8 @@ class FailureTranslation:
         elif result.has_failed:
             self._error = _cause_of(result)
 
-    def for_owner(self, failure: FailureRecord) -> FailureRecord:
-        """Return a failure of the pager as one of the function."""
+    def for_joiner(self, failure: FailureRecord) -> FailureRecord:
+        """Return a failure of the finder as one of the function."""
         failure = replace(
             failure,
             function=self._function.name,
@@ -62,13 +62,13 @@ class FailureTranslation:
         return failure.reason
 
 
-def _open_failures(owner: Owner, group: ProbeGroup) -> list[FailureRecord]:
-    of_function = [failure for failure in owner.failures if failure.function == group.function.name]
+def _open_failures(joiner: FailureJoiner, group: ProbeGroup) -> list[FailureRecord]:
+    of_function = [failure for failure in joiner.failures if failure.function == group.function.name]
     return [failure for failure in of_function if group.shard in failure.shards]
 
 
 def _as_pager_counts(failure: FailureRecord) -> FailureRecord:
-    """Return a reported failure with the kind that the pager uses: a late result has missed its deadline."""
+    """Return a reported failure with the kind that the finder uses: a late result has missed its deadline."""
     if failure.kind is Kind.LATE:
         return _missed_as(Kind.UNDELIVERED, failure)
     return failure

@@ -69,7 +69,7 @@ class _Life:
 
 
 class NodeLives:
-    """`Timeline` and `Pager` call the `note_` methods. Times are monotonic, except in a `NodeChange`."""
+    """`Timeline` and `FailureFinder` call the `note_` methods. Only a `NodeChange` has Unix times."""
 
     def __init__(self, wall_offset_s: float) -> None:
         self._wall_offset_s = wall_offset_s

@@ -1,6 +1,6 @@
 """Records the sessions of the canaries, the gaps between them, and the nodes and builds that they met.
 
-`Pager` passes the facts to the `observe` methods, and the rest of the judge reads. The facts are:
+`FailureFinder` passes the facts to the `observe` methods, and the rest of the judge reads. The facts are:
 
     Attached    a canary has a working session. That ends its gap, and may show a deploy
     Detached    its session has ended, or an attempt to connect has failed. That begins or extends a gap,

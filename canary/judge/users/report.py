@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from canary.events import CanaryName, FailingUsers, FailureRecord, Kind, Rate, Recovering, Rule, Scope
 from canary.judge.incident.course.phases import as_failing, as_recovering, as_resolved, phase_of
 from canary.judge.incident.first_record import blank_failure
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.users.failed import FailedUser, FailedUsers
 
 TOGETHER_S = 15.0
@@ -28,9 +28,9 @@ FAILING = "the failure follows some test clients, while others work through the 
 
 
 class AccountsReport:
-    """Reports the accounts in `failed` to the `owner`, which makes incidents of failures.
+    """Reports the accounts in `failed` to the `joiner`, which makes incidents of failures.
 
-    If the owner has such a failure already, as after a restart, it is continued. Its accounts then count as
+    If the joiner has such a failure already, as after a restart, it is continued. Its accounts then count as
     failing until they have worked.
 
     Args:
@@ -46,17 +46,17 @@ class AccountsReport:
         pool: Collection[CanaryName],
         hosts: Collection[CanaryName],
         hold_s: float,
-        owner: Owner,
+        joiner: FailureJoiner,
     ) -> None:
         self.failed = FailedUsers()
         self._shard, self._pool, self._hosts = shard, set(pool), set(hosts)
-        self._hold_s, self._wall_offset_s, self._owner = hold_s, owner.wall_offset_s, owner
+        self._hold_s, self._wall_offset_s, self._joiner = hold_s, joiner.wall_offset_s, joiner
         self._failure: FailureRecord | None = None
         self._is_resuming = False
         """True from the continuation of a failure that has not stopped until the first `send`."""
         self._resumed_at = -inf
         """The time of that `send`. The accounts may have failed until then, so `hold_s` begins no earlier."""
-        for failure in owner.failures:
+        for failure in joiner.failures:
             if failure.users and shard in failure.shards:
                 self._resume(failure, failure.users)
                 break
@@ -76,12 +76,12 @@ class AccountsReport:
             self.failed.users[CanaryName(name)] = user
 
     def send(self, now: float, opens_at: float) -> None:
-        """Report the present state. Call it while `failed` has users. `opens_at` is as for `Owner.report`."""
+        """Report the present state while `failed` has users. `opens_at` is as for `FailureJoiner.report`."""
         wall = now + self._wall_offset_s
         if self._is_resuming:
             self._is_resuming, self._resumed_at = False, now
         self._drop_recovered(now)
-        before = self._failure or blank_failure(self._owner.new_id(wall), Kind.UNDELIVERED, wall)
+        before = self._failure or blank_failure(self._joiner.new_id(wall), Kind.UNDELIVERED, wall)
         after = self._described(before, wall)
         self._failure = after
         news = ""
@@ -92,7 +92,7 @@ class AccountsReport:
             news = f"no test client has failed for {self._hold_s:.0f} s"
             self._failure = None
             self.failed.users = {}
-        self._owner.report(after, news, opens_at)
+        self._joiner.report(after, news, opens_at)
 
     def _drop_recovered(self, now: float) -> None:
         """While any account fails, drop those that have worked for `hold_s`. Once all work, they all stay."""

@@ -29,7 +29,7 @@ from canary.events import (
 )
 from canary.judge.batches import Batch, Deliveries
 from canary.judge.bugs import Guard
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.users.holding import HeldFailures
 from canary.judge.users.report import AccountsReport
 from canary.judge.users.shard import ShardUsers
@@ -42,8 +42,8 @@ PART = "users"
 class UserWatch:
     """The judge of the accounts of one agent.
 
-    Pass the ledger's findings through `sift` on their way to the pager, and each fact to `observe`. At least
-    once in each period, pass the result of `release` to the pager, and call `advance`. After a bug, all
+    Pass the ledger's findings through `sift` on their way to the finder, and each fact to `observe`. At least
+    once in each period, pass the result of `release` to the finder, and call `advance`. After a bug, all
     failures count against their shard. `spare_users` has those of each shard with the key `users`.
     """
 
@@ -52,13 +52,13 @@ class UserWatch:
         config: Config,
         canaries: Sequence[Canary],
         spare_users: Mapping[str, Sequence[CanaryName]],
-        owner: Owner,
+        joiner: FailureJoiner,
     ) -> None:
-        self._config, self._canaries, self._spare_users, self._owner = config, canaries, spare_users, owner
+        self._config, self._canaries, self._spare_users, self._joiner = config, canaries, spare_users, joiner
         self._shards: dict[str, Guard[ShardUsers]] = {}
         self._judge_of_canary: dict[CanaryName, Guard[ShardUsers]] = {}
         self._held: dict[str, HeldFailures] = {}
-        shards_with_failed_users = [failure.shards[0] for failure in owner.failures if failure.users]
+        shards_with_failed_users = [failure.shards[0] for failure in joiner.failures if failure.users]
         for shard in dict.fromkeys([*spare_users, *shards_with_failed_users]):
             self._start(shard)
 
@@ -70,10 +70,10 @@ class UserWatch:
         held = self._held[shard] = HeldFailures()
 
         def make() -> ShardUsers:
-            report = AccountsReport(shard, pool, hosts, self._config.detection.resolve_hold_s, self._owner)
+            report = AccountsReport(shard, pool, hosts, self._config.detection.resolve_hold_s, self._joiner)
             return ShardUsers(canaries, spares, self._config.heartbeat.of(shard), report, held)
 
-        self._shards[shard] = Guard(PART, make, self._owner.on_bug)
+        self._shards[shard] = Guard(PART, make, self._joiner.on_bug)
         self._judge_of_canary |= {canary.name: self._shards[shard] for canary in canaries}
 
     def sift(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
@@ -135,7 +135,7 @@ class UserWatch:
 
     def have_failed(self, shard: str) -> bool:
         """Return True while a failure of this shard's accounts is open."""
-        return any(failure.users and shard in failure.shards for failure in self._owner.failures)
+        return any(failure.users and shard in failure.shards for failure in self._joiner.failures)
 
     def survey(self, shard: str, at: float) -> None:
         """Try all spare users of a shard now, unless that was done lately."""

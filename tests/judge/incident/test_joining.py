@@ -22,7 +22,7 @@ from canary.events import (
 )
 from canary.functions import FUNCTIONS, TEXT
 from canary.judge.bugs import raise_bug
-from canary.judge.incident import failure_group, owner
+from canary.judge.incident import failure_group, joiner
 from canary.judge.incident.carry_over import can_continue
 from canary.judge.incident.course.phases import RELAPSE
 from canary.judge.incident.first_record import blank_failure
@@ -60,7 +60,7 @@ def resolved(one: Incident, since: float) -> Incident:
 class Joining:
     def __init__(self, carried=(), plan=PLAN, on_bug=raise_bug) -> None:
         numbers = count(1)
-        self.joined = owner.Owner(
+        self.joined = joiner.FailureJoiner(
             carried, plan.probes, 0.0, lambda _: IncidentId(f"new-{next(numbers)}"), on_bug
         )
         self.now = 0.0

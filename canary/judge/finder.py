@@ -7,10 +7,10 @@
     ShardDiagnoses     adds a diagnosis of each single shard, if a destination gets only some shards
     Timeline           records the sessions and deploys, for both diagnoses
 
-A *failure* is the record from which the `Owner` makes an incident. Its *news* is a short text on what has
-changed. When a failure is resolved, the pager ends its alarms in the detector.
+A *failure* is the record from which the `FailureJoiner` makes an incident. Its *news* is a short text on what
+has changed. When a failure is resolved, the finder ends its alarms in the detector.
 
-The judge of the heartbeats has one `Pager`, and so has the judge of each function.
+The judge of the heartbeats has one `FailureFinder`, and so has the judge of each function.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -45,12 +45,12 @@ from canary.judge.detector.budget import WEIGHTS
 from canary.judge.guarded_diagnosis import GuardedDiagnosis
 from canary.judge.incident.by_shard import MakeDiagnosis, Report, ShardDiagnoses
 from canary.judge.incident.diagnosis import EVALUATE_S, Diagnosis
-from canary.judge.incident.owner import Owner
+from canary.judge.incident.joiner import FailureJoiner
 from canary.judge.reconnects import is_explained_by_failing_connects, reconnect_test
 from canary.judge.timeline import Timeline
 
 
-class Pager:
+class FailureFinder:
     """Decides that a shard fails, and reports each state of the failure.
 
     Pass the findings of the ledger to `follow`, and each fact to `observe` afterwards. Call `advance` at
@@ -58,7 +58,7 @@ class Pager:
 
     Args:
         routes: the routes of each shard.
-        report: gets a failure and its news, for `owner.report`.
+        report: gets a failure and its news, for `joiner.report`.
         carried: the open failures to continue.
         make_diagnosis: `Diagnosis`, with the arguments bound in which heartbeats and probes differ.
         weights: each kind's share of the budget of false alarms.
@@ -73,7 +73,7 @@ class Pager:
         canaries: Sequence[Canary],
         routes: Mapping[str, Sequence[Route]],
         *,
-        owner: Owner,
+        joiner: FailureJoiner,
         report: Callable[[FailureRecord, str], None],
         carried: Sequence[FailureRecord],
         make_diagnosis: MakeDiagnosis,
@@ -81,23 +81,23 @@ class Pager:
         separates_shards: bool = False,
         own_down_s: Mapping[str, float] = {},
     ) -> None:
-        self.timeline = Timeline(canaries, detection.session_down_s, owner.wall_offset_s, own_down_s)
+        self.timeline = Timeline(canaries, detection.session_down_s, joiner.wall_offset_s, own_down_s)
         new_diagnosis = partial(
             make_diagnosis,
             heartbeats,
             detection,
-            owner.wall_offset_s,
+            joiner.wall_offset_s,
             canaries=canaries,
-            memory=owner.memory,
-            paths=owner.paths,
+            memory=joiner.memory,
+            paths=joiner.paths,
             timeline=self.timeline,
         )
-        self._by_shard = ShardDiagnoses(canaries if separates_shards else (), new_diagnosis, carried, owner)
-        self.diagnosis = GuardedDiagnosis(partial(new_diagnosis, owner.new_id), carried, detection, owner)
+        self._by_shard = ShardDiagnoses(canaries if separates_shards else (), new_diagnosis, carried, joiner)
+        self.diagnosis = GuardedDiagnosis(partial(new_diagnosis, joiner.new_id), carried, detection, joiner)
         self._update_paging()
         self.detector = Detector(heartbeats, detection, routes, self.paging, weights)
         self._report = report
-        self._owner, self._slow_pages = owner, detection.slow_pages
+        self._joiner, self._slow_pages = joiner, detection.slow_pages
         self._advanced_at = -inf
 
     @property
@@ -184,7 +184,7 @@ class Pager:
         """Stop following an open failure, and return the ends of its alarms."""
         self.diagnosis.drop(failure.id, now)
         self._by_shard.drop(failure.id, now)
-        self._owner.memory.trails.pop(failure.id, None)
+        self._joiner.memory.trails.pop(failure.id, None)
         self._update_paging()
         return self.detector.end_alarms(failure.shards, self.paging, now)
 

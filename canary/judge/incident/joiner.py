@@ -1,4 +1,4 @@
-"""The owner of an agent's incidents: groups failures by their causes, and emits every event about them.
+"""Joins the failures of an agent into incidents, by their causes, and emits every event about them.
 
 Separate judges evaluate the heartbeats, each function, the accounts and the pods. The heartbeats count as the
 function *text* (`TEXT`). The judges report *failures*, each as a `FailureRecord` with its own kind, place,
@@ -40,7 +40,7 @@ PART = "joining of incidents"
 """The name under which bugs are reported."""
 
 
-class Owner:
+class FailureJoiner:
     """Turns failures into incidents.
 
     Pass each state of a failure to `report`, and call `advance` at `next_deadline`.
