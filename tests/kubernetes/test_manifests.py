@@ -71,7 +71,7 @@ def test_an_upgrade_with_a_wrong_configuration_names_the_line_and_keeps_the_agen
         (old,) = namespace.get("pods", AGENT_PODS)
         done = try_chart(namespace, values | {"config": f'flet = "typo"\n{values["config"]}'})
         assert done.returncode != 0
-        assert "regions.toml:1: flet" in done.stdout
+        assert "regions.toml: line 1: flet: unknown key" in done.stdout
         assert [pod["metadata"]["uid"] for pod in namespace.get("pods", AGENT_PODS)] == [
             old["metadata"]["uid"]
         ]
