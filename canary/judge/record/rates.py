@@ -62,35 +62,38 @@ def last_stretch(calls: Sequence[Tried]) -> Sequence[Tried]:
 
     A load balancer may select such nodes several times in a row by chance, which would look like a change.
     """
-    broken = _broken_nodes(calls)
+    broken = {node for node, (_, is_broken) in _states_of_nodes(calls).items() if is_broken}
     elsewhere = [call for call in calls if call.node not in broken]
     first, _ = last_change([bool(call.error) for call in elsewhere])
     return _from(calls.index(elsewhere[first]), calls) if first else calls
 
 
-def since_last_broken_node(calls: Sequence[Tried]) -> Sequence[Tried]:
-    """Return the calls since a further node began to fail always, which has raised their share."""
-    begins = _broken_nodes(calls).values()
-    return _from(max(begins), calls) if len(begins) > 1 else calls
+def since_last_node_change(calls: Sequence[Tried]) -> Sequence[Tried]:
+    """Return the calls since a further node began to fail always, or since a node's failure rate changed."""
+    begins = sorted(begin for begin, _ in _states_of_nodes(calls).values())
+    return _from(begins[-1], calls) if len(begins) > 1 else calls
 
 
 def _from(position: int, calls: Sequence[Tried]) -> Sequence[Tried]:
     return calls[position:] if len(calls) - position >= STRETCH_CALLS_MIN else calls
 
 
-def _broken_nodes(calls: Sequence[Tried]) -> dict[str, int]:
-    """Return the named nodes at which all calls fail, each with the position of the first such call."""
+def _states_of_nodes(calls: Sequence[Tried]) -> dict[str, tuple[int, bool]]:
+    """Return the named nodes at which all calls fail (True), or whose failure rate has changed (False).
+
+    Each has the position of its first call in that state.
+    """
     by_node = defaultdict[str, list[int]](list)
     for position, call in enumerate(calls):
         if call.node != UNKNOWN:
             by_node[call.node].append(position)
-    broken = {}
+    states = {}
     for node, positions in by_node.items():
         failed = [bool(calls[position].error) for position in positions]
         first, _ = last_change(failed)
-        if all(failed[first:]):
-            broken[node] = positions[first]
-    return broken
+        if first or all(failed):
+            states[node] = positions[first], all(failed[first:])
+    return states
 
 
 def last_change(failed: Sequence[bool]) -> tuple[int, float]:

@@ -20,7 +20,7 @@ from canary.events import UNKNOWN, Aspect, Kind, LostNode, Tried
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
 from canary.judge.record.history import TrialHistory, is_rate_limited
-from canary.judge.record.rates import last_stretch, since_last_broken_node
+from canary.judge.record.rates import last_stretch, since_last_node_change
 from canary.judge.share.rows import Result
 from canary.judge.timeline import Timeline, restarts
 
@@ -82,7 +82,7 @@ def _samples(calls: Sequence[Tried]) -> Sequence[Tried]:
     failing_oracles = {call.oracle for call in calls if call.error}
     if failing_oracles:
         calls = [call for call in calls if call.oracle in failing_oracles]
-    return since_last_broken_node(last_stretch(calls))
+    return since_last_node_change(last_stretch(calls))
 
 
 def _one_per_canary(calls: Sequence[Tried], has_alarm: bool) -> list[Tried]:

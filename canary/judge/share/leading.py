@@ -16,6 +16,9 @@ TESTS_MIN = 5
 SAMPLES_MIN = 20
 """Fewer tests give no share if chance has chosen their nodes."""
 
+HEARTBEATS_MIN = 3
+"""Fewer sends or deliveries give no share at all. A stall of the agent may have left only one node's."""
+
 ALARM_LEAD = 0.1
 """A row without an alarm needs a share that is so much larger to lead. One faulty node fails the same share
 of several rows, and chance would change the headline from one alert to the next."""
@@ -94,7 +97,8 @@ def has_share(row: ResultRow, has_vacant_nodes: bool = False) -> bool:
     """
     if row.tests >= SAMPLES_MIN:
         return True
-    return row.tests > 0 and not is_sample(row) and (row.share == 1 or not has_vacant_nodes)
+    least = HEARTBEATS_MIN if row.activity in (Activity.SEND, Activity.RECEIVE) else 1
+    return row.tests >= least and not is_sample(row) and (row.share == 1 or not has_vacant_nodes)
 
 
 def harm_of(row: ResultRow) -> RowHarm:

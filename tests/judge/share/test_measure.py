@@ -282,6 +282,13 @@ def test_a_second_node_that_fails_raises_the_share_of_reads_at_once():
     assert (row.failed, row.tests) == (8, 11)
 
 
+def test_the_repair_of_one_of_two_nodes_lowers_the_share_of_reads():
+    rig = Rig(Kind.UNREADABLE, is_balanced=True)
+    for second, node in enumerate(NODES * 16, 1):
+        rig.call("n1", second, "HTTP 500" * (node == "n3" or (node == "n1" and second < 36)), node=node)
+    assert rig.measure(49).row(Activity.HISTORY).share == 1 / 3
+
+
 def test_a_client_counts_once_in_a_round_and_as_failed_if_one_of_its_calls_has():
     rig = Rig(Kind.UNREADABLE)
     for node in NODES:

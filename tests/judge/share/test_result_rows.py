@@ -82,6 +82,7 @@ def test_the_slow_share_counts_only_the_messages_that_arrived():
         (failing(Kind.UNCONNECTABLE, 6, 6), False, False),
         (failing(Kind.UNCONNECTABLE, 7, 20), False, True),
         (failing(Kind.UNDELIVERED, 2, 9), False, True),
+        (failing(Kind.REJECTED, 1, 1), False, False),
         (failing(Kind.UNDELIVERED, 4, 8), True, False),
         (failing(Kind.UNDELIVERED, 8, 8), True, True),
     ],

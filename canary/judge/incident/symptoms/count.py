@@ -33,6 +33,7 @@ from canary.judge.place.scope import (
     matches,
     overall_loss,
 )
+from canary.judge.place.suspects import scope_nodes
 from canary.judge.record.history import is_rate_limited
 from canary.judge.record.trial_record import source_of
 
@@ -268,6 +269,19 @@ def _deciding(
     )
 
 
+def _is_muted_elsewhere(tests: FailureTests, symptom: Symptom, canary: str, node: str) -> bool:
+    """Return True if a sender is outside the faulty nodes, and all its sends have failed since.
+
+    Its heartbeats were missed at those nodes, which other senders test too. Its sends are another failure.
+    """
+    faulty = scope_nodes(symptom.scope)
+    if symptom.source is not Aspect.LIVE or not faulty or node in faulty:
+        return False
+    sends = tests.shared.history.since(Aspect.SEND, symptom.last_failure_at)
+    faults = [send.fault for send in sends if send.route.sender == canary]
+    return bool(faults) and all(faults)
+
+
 def _named_ends(scope: Scope) -> set[str]:
     """Return which of `sender` and `receiver` a scope names. A relation such as `same_node` names both."""
     attributes = [attribute for attribute, _ in conditions(scope)]
@@ -408,6 +422,8 @@ def _untested(tests: FailureTests, tally: AlarmTally, symptom: Symptom) -> Itera
             if worked_at > failed_at.get((client.canary, client.node), inf):
                 del failed_at[client.canary, client.node]
         for canary, node in sorted(failed_at):
+            if end == "sender" and _is_muted_elsewhere(tests, symptom, canary, node):
+                continue
             if timeline.sessions(CanaryName(canary)) and timeline.last_node_of(CanaryName(canary)) == node:
                 yield f"the {symptom.noun} of {canary} have not worked since they failed"
 

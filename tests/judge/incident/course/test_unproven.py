@@ -23,6 +23,7 @@ from canary.events import (
 )
 from canary.judge.incident.course.course import UNTESTED_S
 from tests.judge.incident.stories import OFFSET_S, Story
+from tests.support.places import Place
 
 NODES = "abc"
 
@@ -65,6 +66,20 @@ def refused_at(nodes: str) -> Clients:
     clients.page("us", onset_at=0, kind=Kind.REJECTED)
     clients.test(5, sends(refused=nodes))
     return clients
+
+
+@pytest.mark.parametrize("is_refused", [True, False], ids=["its sends fail", "it is only not tested"])
+def test_a_repaired_node_waits_for_no_heartbeat_that_another_fault_prevents(is_refused):
+    clients = Clients()
+    clients.places = [Place(node, "us", "us", node, True) for node in NODES]
+    clients.builds = lambda _: "v1"
+    clients.loss = lambda labels: float(labels.nodes.count("b") == 1)
+    clients.play(10)
+    clients.page("us", onset_at=0)
+    clients.play(10)
+    clients.loss, clients.excused = lambda _: 0.0, lambda labels: labels.sender.node == "c"
+    clients.test(40, sends(refused="c") if is_refused else {})
+    assert ("of c have not worked" in clients.incident.course_reason) is not is_refused
 
 
 def test_the_repair_of_one_node_shows_nothing_about_another_that_is_not_tested():
