@@ -371,13 +371,14 @@ class DatedConnection:
                 await self._changed.park()
 
     def _pass_on(self, data: str | bytes) -> None:
+        arrival = self._stream.take_arrival()
         if self._text_only and not isinstance(data, str):
             return
         message = data.encode() if isinstance(data, str) else Binary(data)
         if self._on_message is not None:
-            self._on_message(message, self._stream.arrival)
+            self._on_message(message, arrival)
         else:
-            self._messages.append((message, self._stream.arrival))
+            self._messages.append((message, arrival))
             self._changed.unpark_all()
 
     def _note_close_frame(self) -> None:

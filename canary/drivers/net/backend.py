@@ -58,6 +58,14 @@ class BackendStream(httpcore.AsyncNetworkStream):
         self._tasks.start(self._read_ahead, self._fail)
 
     async def _read_ahead(self) -> None:
+        try:
+            await self._read_until_end()
+        except Exception as error:  # noqa: BLE001 - also a bug: `read` raises it
+            self._fail(error)
+        self._end()
+        await self.measured.aclose()
+
+    async def _read_until_end(self) -> None:
         frames = GoawayFilter() if self.is_http2 else None
         while data := bytes(await self._stream.receive_some()):
             if frames is not None:
@@ -70,8 +78,6 @@ class BackendStream(httpcore.AsyncNetworkStream):
                 self._filled.unpark_all()
             while self._unread_bytes > UNREAD_BYTES_MAX:
                 await self._emptied.park()
-        self._end()
-        await self.measured.aclose()
 
     def _fail(self, error: Exception) -> None:
         self.failure = error

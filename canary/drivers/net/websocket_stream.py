@@ -25,7 +25,7 @@ class WebsocketStream(trio.abc.Stream):
     """Wraps `stream`, which is `measured` or TLS above it.
 
     Give the library `max_queue=0`, so that it reads nothing while a message is queued, and call `recv` again
-    without a pause. `arrival` then belongs to the message that `recv` has just returned.
+    without a pause. `take_arrival` then dates the message that `recv` has just returned.
 
     It has no `send_eof`, so after an invalid handshake the library does not wait for the server to close it.
     """
@@ -38,23 +38,24 @@ class WebsocketStream(trio.abc.Stream):
         """What a read has raised. The library reports only that the connection ended."""
         self.last_read = measured.arrival
         self._stream = stream
-        self._has_head = self._is_reading = False
+        self._has_head = self._is_reading = self._is_taken = False
 
-    @property
-    def arrival(self) -> Arrival:
-        """Only an upper bound if the read had several messages: the library has then stopped reading."""
+    def take_arrival(self) -> Arrival:
+        """Return only an upper bound if the library has stopped reading, as it does for several messages."""
+        self._is_taken = True
         return self.last_read if self._is_reading else self.last_read.coalesced()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         self._is_reading = True
-        # A message for a waiting `recv` is not queued. That task runs now, before `last_read` can change.
-        await trio.lowlevel.cancel_shielded_checkpoint()
         try:
             data = await (self._stream.receive_some(max_bytes) if self._has_head else self._receive_head())
         except Exception as error:
             self.failure = error
             raise
-        self._is_reading = False
+        if not self._is_taken:
+            # A message for a waiting `recv` is not queued. That task must run before `last_read` changes.
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        self._is_reading = self._is_taken = False
         if data:
             self.last_read = self.measured.arrival
         return bytes(data)
