@@ -320,10 +320,10 @@ BUGS = (
         "if alarm.tier is Tier.PAGE and alarm.shard not in self.paging]:",
     ),
     Bug(
-        "headline: the row that hurts least leads",
-        "judge/share/leading",
-        "return max(candidates,",
-        "return min(candidates,",
+        "headline: another row than that of the incident's kind leads",
+        "outputs/briefing/figures",
+        "if row.activity is ACTIVITIES[kind] and row.hurts",
+        "if row.activity is not ACTIVITIES[kind] and row.hurts",
         play="two_rows",
     ),
     Bug(

@@ -17,9 +17,6 @@ DRAINING_S = 30.0
 DRAIN_FACTORS = {Kind.UNCONNECTABLE: 3, Kind.UNREADABLE: 1}
 """Calls may fail without an alarm for this multiple of `session_down`."""
 
-ALARM_LEAD = 0.1
-"""The row of an alarm may stay in the headline while another row has a share that is larger by this."""
-
 DEPLOY_BLAMED_S = 120.0
 """A deploy may be suspected of a failure that begins so long after it."""
 

@@ -1,19 +1,19 @@
 """Compares the values of a message's briefing with the chat's record, and its text with those values.
 
 `messages.py` has judged whether the incident's failures are present, and `figures.py` the counts of its rows.
-So the headline must be the row that hurts most, and each symptom, place and cause must have occurred.
+So the headline must be the row of the incident's kind, and each symptom, place and cause must have occurred.
 """
 
 import re
 from collections.abc import Callable, Iterator
-from math import comb, inf
+from math import inf
 
-from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
+from canary.events import Activity, Kind, ResultRow, RowState
+from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import Briefing, briefing
 from canary.outputs.briefing.figures import result_rows
 from canary.outputs.briefing.rows import Lookups
 from canary.outputs.text import percent
-from tests.simulation.tolerances import ALARM_LEAD
 from tests.simulation.whole import exemptions
 from tests.simulation.whole.advice import false_advice
 from tests.simulation.whole.destinations import Alert
@@ -22,6 +22,9 @@ from tests.simulation.whole.record import Use
 
 PRESENT = re.compile(r"\b(?:do not|cannot|is down|are|(?<!not )(?:arrive|fail|work)|keeps?|since)\b")
 PAST = re.compile(r"\b(?:did not|could not|was down|were|arrived|failed|worked|kept|from [\d: -]+UTC)\b")
+
+SHARE_TESTS = 20
+"""A headline needs no percentage if its row has fewer tests."""
 
 NodesOf = Callable[[Use], set[str]]
 
@@ -44,7 +47,7 @@ def false_words(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     yield from _false_storage(message, brief, rows, uses)
     yield from false_advice(evidence, message, brief, failed)
     if leading is not None:
-        yield from _false_headline(leading, rows, failed)
+        yield from _false_headline(leading, incident.kind, failed)
         yield from _false_share(brief, leading)
 
 
@@ -74,35 +77,19 @@ def _false_share(brief: Briefing, leading: ResultRow) -> Iterator[Falsehood]:
     """Yield a percentage in the headline that is not that of its row."""
     is_plain = leading.tests and len(leading.kinds) <= 1 and leading.kind not in IRREVERSIBLE
     is_outage = brief.place.is_chat_down or brief.place.network
-    if is_plain and not is_outage and percent(leading.share) not in (brief.before or brief.headline):
+    text = brief.before or brief.headline
+    is_due = leading.tests >= SHARE_TESTS or "% of" in text
+    if is_plain and is_due and not is_outage and percent(leading.share) not in text:
         yield Falsehood("share", repr(brief.headline), f"its row has {leading.affected} of {leading.tests}")
 
 
-def _false_headline(
-    leading: ResultRow, rows: tuple[ResultRow, ...], failed: list[Use]
-) -> Iterator[Falsehood]:
+def _false_headline(leading: ResultRow, kind: Kind, failed: list[Use]) -> Iterator[Falsehood]:
     said = f"the headline is {leading.activity.value}"
     is_slow_send = leading.activity is Activity.SEND and leading.state is RowState.SLOW  # no kind of `Use`
     if not is_slow_send and not any(use.kinds & _kinds_of(leading) for use in failed):
         yield Falsehood("kind", f"{said}: {_kinds_of(leading)}", "that has never happened")
-    if leading.kind in IRREVERSIBLE:
-        return
-    is_sure = leading.state is RowState.FAILING and leading.activity is not Activity.HISTORY
-    for row in rows:
-        is_rival = row.state is RowState.FAILING and row.activity is not Activity.HISTORY and row.tests >= 5
-        if is_sure and row.kind is Kind.UNCONNECTABLE and 2 * row.failed <= leading.failed:
-            is_rival &= not _may_be_chance(row, leading.share)
-        least = leading.share + ALARM_LEAD * (leading.alarm is RowAlarm.OWN and row.alarm is RowAlarm.NONE)
-        if is_rival and row.alarm is not RowAlarm.OTHER and row.share > (least if is_sure else 0.0):
-            yield Falsehood(
-                "kind", said, f"{row.activity.value} hurts more: {row.failed} of {row.tests} fail"
-            )
-
-
-def _may_be_chance(row: ResultRow, share: float) -> bool:
-    """Return True if at least one of a thousand such samples has as many failures, at this true share."""
-    counts = range(row.failed, row.tests + 1)
-    return sum(comb(row.tests, n) * share**n * (1 - share) ** (row.tests - n) for n in counts) >= 0.001
+    if leading.activity is not ACTIVITIES[kind]:
+        yield Falsehood("kind", said, f"the incident is titled {kind.value}")
 
 
 def _false_tense(message: Alert, brief: Briefing) -> Iterator[Falsehood]:
