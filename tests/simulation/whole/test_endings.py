@@ -16,7 +16,10 @@ pytestmark = pytest.mark.slow
 
 
 def last_two_texts(run: Run) -> list[str]:
-    *_, recovering, resolved = (alert for alert in run.site.internet.alerts if alert.incident)
+    """Return the last two messages about the incident that has ended last. Another one may be open."""
+    alerts = [alert for alert in run.site.internet.alerts if alert.incident]
+    subject = [alert.subject for alert in alerts if alert.closes][-1]
+    *_, recovering, resolved = (alert for alert in alerts if alert.subject == subject)
     assert recovering.incident.recovering
     assert resolved.closes
     return [recovering.text, resolved.text]
