@@ -251,7 +251,8 @@ def _records_by_alarm(failure: FailureRecord, region_of: Mapping[str, str]) -> d
     }
     for episode in reversed(failure.episodes) if failure.is_failing else ():
         is_renamed = episode.kind in BY_ORACLES and episode.kind is not Kind.LATE
-        if episode.kind is not failure.kind:
+        # Each trial of another kind shows that the shard is measured.
+        if episode.kind not in (failure.kind, Kind.UNMEASURED):
             records.setdefault(
                 Kind.UNDELIVERED if is_renamed else episode.kind, _record_of_episode(failure, episode)
             )

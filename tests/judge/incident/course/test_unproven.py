@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping
 
 import pytest
+from msgspec.structs import replace
 
 from canary.config import Detection
 from canary.events import (
@@ -12,6 +13,7 @@ from canary.events import (
     Change,
     Detached,
     End,
+    Episode,
     ErrorClass,
     ErrorCode,
     Kind,
@@ -165,3 +167,12 @@ def test_a_fault_that_flaps_keeps_its_first_and_its_last_failure():
     ended = clients.incident
     assert (ended.onset_wall, ended.ended_wall) == (OFFSET_S, last_wall)
     assert (ended.episodes[0].begin_wall, ended.episodes[-1].last_wall) == (OFFSET_S, last_wall)
+
+
+def test_a_restart_does_not_continue_a_time_without_measurements_that_has_ended():
+    left_open = refused_at("a").incident
+    unmeasured = Episode(Kind.UNMEASURED, OFFSET_S, OFFSET_S + 5, is_present=False)
+    story = Story([], carried=(replace(left_open, episodes=(unmeasured, *left_open.episodes)),), now=500)
+    story.play(10)
+    assert story.incidents.paging == {"us": {Kind.REJECTED}}
+    assert {change.incident.last_failure_wall for change in story.changes} == {left_open.last_failure_wall}
