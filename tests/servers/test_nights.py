@@ -115,6 +115,7 @@ def test_night(name: str, tmp_path: Path):
     if night.users:
         with watched(night, tmp_path) as on_call:
             failed_walls = play_beside_users(night, on_call)
+        assert not on_call.messages("blind.opened"), "this machine is not idle"
         assert list(false_course(night, on_call.messages(), failed_walls)) == []
         return
     with watched(night, tmp_path, listen=AGENT) as on_call:
