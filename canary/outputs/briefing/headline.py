@@ -99,7 +99,7 @@ def _when_text(incident: Incident, shown_s: float) -> str:
     lasted = duration_text(incident.duration_s)
     # Lookups, renewals, probes and visits are far apart. So a failure may have begun well before the first
     # failed test, and ended well after the last.
-    is_sampled = ASPECTS[incident.kind] in SELDOM_TESTED
+    is_sampled = any(ASPECTS[kind] in SELDOM_TESTED for kind in (incident.kind, *incident.also))
     is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
     # Nothing was tested between two scheduled runs, while the agent stalled, or after an end without proof.
     has_gaps = incident.spans_runs or incident.may_have_ended_later or incident.closed_in_doubt

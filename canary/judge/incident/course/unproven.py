@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import ASPECTS, UNKNOWN, Aspect, Kind, Live
+from canary.events import ASPECTS, UNKNOWN, Aspect, Kind, Live, Route
 from canary.judge.incident.course.witnesses import Witnessed
 from canary.judge.incident.symptoms.count import Symptoms, last_failure_at
 from canary.judge.incident.symptoms.outages import Outages
@@ -274,6 +274,7 @@ def _failures_after(tests: FailureTests, shard: str, at: float, now: float) -> s
 
     # A period and a deadline are enough for each route to have a result.
     from_at = max(at, now - period_s - shared.heartbeats.of(shard).deadline_s)
+    slow = Counter[Route]()
     for trial in shared.history.since(Aspect.LIVE, from_at) + shared.history.since(Aspect.SEND, from_at):
         if trial.labels.shard != shard:
             continue
@@ -284,7 +285,9 @@ def _failures_after(tests: FailureTests, shard: str, at: float, now: float) -> s
             kinds.add(Kind.UNDELIVERED)
         else:
             kinds.update(trial.failed)
-    return kinds - {Kind.LATE}  # a healthy shard has slow arrivals too
+        slow[trial.route] += Kind.LATE in trial.failed
+    # A healthy shard has slow arrivals too, but seldom two on one route in so short a time.
+    return kinds if max(slow.values(), default=0) > 1 else kinds - {Kind.LATE}
 
 
 # --- a failure that no longer shows

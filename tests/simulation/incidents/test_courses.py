@@ -1,0 +1,28 @@
+"""One incident of each hard kind pages, and keeps the rules of `rules.py`."""
+
+import pytest
+
+from tests.simulation.incidents.courses import draw_kind
+from tests.simulation.incidents.oracle import findings
+from tests.simulation.incidents.play import play
+
+pytestmark = pytest.mark.slow
+
+ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
+"""Shares and places are left out, because chance can spoil them in a single play."""
+
+
+@pytest.mark.parametrize(
+    ("kind", "seed"),
+    [
+        ("flapping", 707),
+        ("phases", 708),  # lost messages become slow ones
+        ("partial", 709),
+        ("429", 703),  # sends fail for a minute too
+        ("age", 4),
+        ("stall", 705),  # just after a partial repair
+        ("restart", 706),
+    ],
+)
+def test_the_messages_keep_the_rules(kind, seed):
+    assert [one for one in findings(play(draw_kind(kind, seed), seed)) if one.aspect in ASPECTS] == []
