@@ -8,11 +8,13 @@ from collections.abc import Sequence
 from math import inf
 
 from canary.events import Attached, CanaryName
-from canary.judge.timeline.lives import ROLLOUT_S
 from canary.judge.timeline.restarts import STOP_S
 
 MOMENTS_MIN = 3
 """The ends must have come at so many separate times. One restart ends sessions of the same age too."""
+
+AGE_MAX_S = 120.0
+"""Older sessions may have been ended by rollouts that follow each other at a fixed interval."""
 
 AGE_ERROR_S, AGE_ERROR = 1.0, 0.03
 """Two ages are the same if they differ by at most this time, or by this share."""
@@ -39,7 +41,7 @@ class EqualAges:
         is_outlived = any(
             other and self._first_opened_at <= other.at < ended.at - error_s for other in others
         )
-        if abs(age_s - self._age_s) > error_s or is_outlived or at > self._last_moment_at + ROLLOUT_S:
+        if abs(age_s - self._age_s) > error_s or is_outlived or at > self._last_moment_at + AGE_MAX_S:
             self._age_s, self._first_opened_at = age_s, ended.at
             self._moments, self._canaries = 0, set()
         if not self._moments or at > self._last_moment_at + STOP_S:
@@ -47,4 +49,4 @@ class EqualAges:
             self._last_moment_at = at
         self._canaries.add(ended.canary)
         has_hit_most = len(self._canaries) > max(1, (len(others) + 1) / 2)
-        return self._moments >= MOMENTS_MIN and has_hit_most
+        return self._moments >= MOMENTS_MIN and has_hit_most and age_s <= AGE_MAX_S

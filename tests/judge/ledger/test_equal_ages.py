@@ -37,9 +37,9 @@ def test_a_session_that_is_older_than_the_limit_hides_nothing():
         {"a": [30, 60], "b": [30, 60], "c": [30, 60]},
         {"a": [30, 70, 90, 140], "b": [30, 70, 90, 140]},
         {"a": [10, 40, 70, 100], "b": [10, 40, 70, 100], "c": [10]},
-        {"a": [700, 1400, 2100], "b": [700, 1400, 2100]},
+        {"a": [10, 310, 610, 910], "b": [30, 330, 630, 930], "c": [50, 350, 650, 950]},
     ],
-    ids=["one node restarts", "two restarts of all", "other ages", "a new session lasts", "rare"],
+    ids=["one node restarts", "two restarts of all", "other ages", "a new session lasts", "regular rollouts"],
 )
 def test_other_ends_are_accidents(ends_at):
     assert persistent_at(ends_at) == []
