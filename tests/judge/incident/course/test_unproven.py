@@ -175,4 +175,4 @@ def test_a_restart_does_not_continue_a_time_without_measurements_that_has_ended(
     story = Story([], carried=(replace(left_open, episodes=(unmeasured, *left_open.episodes)),), now=500)
     story.play(10)
     assert story.incidents.paging == {"us": {Kind.REJECTED}}
-    assert {change.incident.last_failure_wall for change in story.changes} == {left_open.last_failure_wall}
+    assert not story.changes  # so its last failure has not moved
