@@ -55,7 +55,7 @@ from canary.judge.share.rows import (
     row_of,
     send_share,
 )
-from canary.judge.share.window import USUAL_LONGEST_S, Window
+from canary.judge.share.window import ROUNDING_S, USUAL_LONGEST_S, Window
 from canary.judge.timeline import absences
 
 USUAL_S = 60.0
@@ -168,7 +168,11 @@ def _call_row(
     bound_s = _slow_call_bound_s(reading, usual_s)
     results = [_slow_if_above(result, bound_s) for result in reading.without_restarts(activity, results)]
     from_at = min((result.due_at for result in results), default=reading.now)
-    return replace(_row_of_clients(reading, activity, Window(results, from_at, reading.now)), usual_s=usual_s)
+    ends_with_failure = (
+        bool(results) and reading.shard in reading.timeline.balanced and results[-1].is_affected
+    )
+    window = Window(results, from_at, results[-1].due_at + ROUNDING_S if ends_with_failure else reading.now)
+    return replace(_row_of_clients(reading, activity, window), usual_s=usual_s)
 
 
 def _slow_if_above(result: Result, bound_s: float) -> Result:
