@@ -136,6 +136,8 @@ class ConnectedNode(Struct, frozen=True, gc=False):
 
     name: str
     build: str
+    is_unlisted: bool = False
+    """True if it has left the shard's list of nodes, as a pod does that is not ready."""
 
 
 class ShardResults(Struct, frozen=True, gc=False):

@@ -120,6 +120,10 @@ class NodeLives:
         """Return the nodes in the shard's list. There are none if it has no list."""
         return self._listed.get(shard, ())
 
+    def is_unlisted(self, shard: str, node: str) -> bool:
+        """Return True if the node was in the shard's list, and has left it."""
+        return node in self._lives[shard] and self._lives[shard][node].unlisted_at < inf
+
     def note_answer(self, shard: str, node: str, at: float) -> None:
         """Record that this node has answered a call or opened a session behind a load balancer."""
         self._samples.setdefault(shard, 0)

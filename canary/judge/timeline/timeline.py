@@ -185,7 +185,8 @@ class Timeline:
     def connected_nodes(self, shard: str) -> list[ConnectedNode]:
         oldest_first = sorted(self.open_sessions(shard), key=lambda session: session.at)
         builds = {session.node: session.build for session in oldest_first}
-        return [ConnectedNode(node, builds[node]) for node in sorted(builds.keys() - {UNKNOWN, WAY_IN})]
+        nodes = sorted(builds.keys() - {UNKNOWN, WAY_IN})
+        return [ConnectedNode(node, builds[node], self.lives.is_unlisted(shard, node)) for node in nodes]
 
     def was_last_used_before(self, shard: str, name: str, before_at: float) -> bool:
         """Return True if the canaries stopped using a node before this time. The node may still run."""

@@ -36,6 +36,7 @@ class Remedy(Word):
     ROLL_BACK = "roll-back"
     UNDO_ROLLOUT = "undo-rollout"
     TAKE_OUT = "take-out"
+    CLOSE_CONNECTIONS = "close-connections"
     CHECK_LOST_NODE = "check-lost-node"
     READ_LOGS = "read-logs"
     FIND_RESTARTING = "find-restarting"
@@ -77,7 +78,8 @@ class Remedy(Word):
     @property
     def changes_production(self) -> bool:
         """True if it does harm at the wrong place. All other remedies only have the reader look."""
-        return self in (Remedy.ROLL_BACK, Remedy.UNDO_ROLLOUT, Remedy.TAKE_OUT, Remedy.RECONNECT_CLIENTS)
+        moves_clients = self in (Remedy.TAKE_OUT, Remedy.CLOSE_CONNECTIONS, Remedy.RECONNECT_CLIENTS)
+        return moves_clients or self in (Remedy.ROLL_BACK, Remedy.UNDO_ROLLOUT)
 
 
 class Advice(Struct, frozen=True):
@@ -111,6 +113,8 @@ class Findings(NamedTuple):
     """Set if the incident is closed without proof."""
     unreached: tuple[str, ...] = ()
     """The failing nodes that are no longer tested, because a load balancer has moved the test clients."""
+    unlisted: tuple[str, ...] = ()
+    """The nodes that have left the list of nodes, and still have connections."""
     has_no_session: bool = False
     """True if the row for connect shows that all test clients have lost their sessions."""
     doubted_steps: tuple[str, ...] = ()

@@ -12,6 +12,10 @@ WORDS = {
     Remedy.ROLL_BACK: "roll back {names}",
     Remedy.UNDO_ROLLOUT: "undo the rollout of {names}",
     Remedy.TAKE_OUT: "take {names} out of the load balancer, and close the connections there",
+    Remedy.CLOSE_CONNECTIONS: (
+        "close the connections on {names}, or delete the pod: "
+        "it is no longer listed, but its clients are still connected"
+    ),
     Remedy.CHECK_LOST_NODE: "check {names}, and whether the load balancer still sends clients there",
     Remedy.READ_LOGS: "read the logs of {names}",
     Remedy.FIND_RESTARTING: "compare the uptimes of the nodes, and read the logs of the youngest",

@@ -200,6 +200,7 @@ def findings_of(incident: Incident) -> Findings:
     place = incident_place(incident)
     rows = result_rows(incident)
     named_restarting = tuple(name for name in incident.restarting if name != UNKNOWN)
+    connected = (node for results in incident.measured for node in results.connected_nodes)
     return Findings(
         place=place,
         kind=None if incident.node_ticket else first_part.kind,
@@ -213,6 +214,7 @@ def findings_of(incident: Incident) -> Findings:
         has_people=incident.people is not None,
         unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
+        unlisted=tuple(node.name for node in connected if node.is_unlisted),
         has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
         rows=rows,
         breaks_at_age=incident.session_age_s is not None,

@@ -19,7 +19,15 @@ from canary.outputs.briefing.step_conditions import Names
 from canary.outputs.briefing.suspect_changes import Suspects
 from canary.outputs.briefing.wordings import ERRORS
 
-_AT_NODES = frozenset({Remedy.TAKE_OUT, Remedy.READ_LOGS, Remedy.CHECK_LOST_NODE, Remedy.TRY_OTHER_ACCOUNT})
+_AT_NODES = frozenset(
+    {
+        Remedy.TAKE_OUT,
+        Remedy.CLOSE_CONNECTIONS,
+        Remedy.READ_LOGS,
+        Remedy.CHECK_LOST_NODE,
+        Remedy.TRY_OTHER_ACCOUNT,
+    }
+)
 """The actions that apply to nodes, so that `Advice.names` has names of nodes."""
 
 
@@ -144,6 +152,11 @@ STEPS = (
         "calls fail behind one address, and a node has not been reached since they began to",
         Remedy.CHECK_LOST_NODE,
         names=lambda findings: [node.name for node in findings.place.lost] or None,
+    ),
+    Step(
+        "one node fails that is no longer listed, and the others work",
+        Remedy.CLOSE_CONNECTIONS,
+        names=conditions.nodes_taken_out,
     ),
     Step(
         "one node fails or nodes are down, and the others work",

@@ -130,6 +130,11 @@ def nodes_to_take_out(findings: Findings) -> Names:
     return None
 
 
+def nodes_taken_out(findings: Findings) -> Names:
+    nodes = nodes_to_take_out(findings)
+    return nodes if nodes and set(nodes).issubset(findings.unlisted) else None
+
+
 # --- between nodes ------------------------------------------------------------------------------------------
 
 

@@ -9,6 +9,7 @@ from canary.drivers import SendRefused
 from canary.drivers.codes import CONNECTION_REFUSED
 from canary.drivers.net.pinning import PIN
 from canary.events import Acked, Alarm, Detached, IncidentChanged, NodesReached
+from canary.outputs.briefing.advice import Remedy
 from canary.testing.memory import GOOD
 from tests.fleet.nodes.simulated_api import play_pods
 from tests.fleet.nodes.story import Story, play
@@ -49,8 +50,29 @@ def test_an_unlisted_node_that_then_fails_pages_within_20_s(play_shard, number):
         story.world.by_address[story.addresses[number]].build = DEAF
         await trio.sleep(20)
 
-    (node,) = play_shard(script).briefings()[-1].place.paths[0].receivers
+    briefings = play_shard(script).briefings()
+    (node,) = briefings[-1].place.paths[0].receivers
     assert node.endswith(f"-{number + 1}")
+    assert briefings[-1].next_step.startswith(f"Next: close the connections on {node}, or delete the pod")
+    assert Remedy.TAKE_OUT not in {brief.advice.action for brief in briefings}
+
+
+def test_the_step_for_a_faulty_node_follows_whether_it_is_listed(play_shard):
+    async def script(story):
+        faulty = story.addresses[0]
+        await trio.sleep(12)
+        story.world.by_address[faulty].build = DEAF
+        for change_list, action in (
+            (story.world.listed.add, Remedy.TAKE_OUT),
+            (story.world.listed.remove, Remedy.CLOSE_CONNECTIONS),
+            (story.world.listed.add, Remedy.TAKE_OUT),
+        ):
+            change_list(faulty)
+            await trio.sleep(25)
+            brief = story.briefings()[-1]
+            assert (brief.advice.action, brief.advice.names) == (action, brief.place.nodes)
+
+    play_shard(script)
 
 
 @pytest.mark.parametrize(("line", "stay_s"), [("", 180), ('[heartbeat]\nleave_after = "30s"', 30)])

@@ -86,7 +86,7 @@ def harmful_advice(message: Message, faults: list[Fault]) -> Iterator[str]:
     stages = [stage for fault in present for stage in _recent_stages(fault, message.at)]
     is_deployed = any(fault.is_deployed for fault in present)
     match action:
-        case "take-out":
+        case "take-out" | "close-connections":
             is_right = names <= {node for stage in stages if not stage.is_everywhere for node in stage.nodes}
         case "roll-back":
             is_right = is_deployed and names == {BAD_BUILD} != {message.briefing["advice"]["to_build"]}

@@ -13,7 +13,13 @@ from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.evidence import Evidence, Falsehood
 from tests.simulation.whole.record import Use
 
-AT_NODES = {Remedy.READ_LOGS, Remedy.TAKE_OUT, Remedy.CHECK_LOST_NODE, Remedy.TRY_OTHER_ACCOUNT}
+AT_NODES = {
+    Remedy.READ_LOGS,
+    Remedy.TAKE_OUT,
+    Remedy.CLOSE_CONNECTIONS,
+    Remedy.CHECK_LOST_NODE,
+    Remedy.TRY_OTHER_ACCOUNT,
+}
 AT_ALL_NODES = {Remedy.CHECK_SHARED, Remedy.CHECK_SERVERS, Remedy.CHECK_REGION, Remedy.CHECK_PROXY}
 """These are also right for the fault of a node, if the canaries use no other."""
 OF_A_BUILD = {Remedy.ROLL_BACK, Remedy.CHECK_NODE_LINKS, Remedy.CHECK_FUNCTION, *AT_NODES, *AT_ALL_NODES}
@@ -78,7 +84,7 @@ def false_advice(
         others := set(advice.names) - {NEW_NODES} - _named_nodes(message, brief)
     ):
         yield Falsehood("advice", said, f"the message reports no failure at {min(others)}")
-    if advice.action is Remedy.TAKE_OUT:
+    if advice.action in (Remedy.TAKE_OUT, Remedy.CLOSE_CONNECTIONS):
         world = evidence.run.site.stage.world
         nodes = {node.name for shard in evidence.shards for node in world.nodes_of(shard)}
         if nodes <= set(map(evidence.node, advice.names)):
