@@ -104,7 +104,8 @@ async def alert_notifier(
     """Send notifications to all configured destinations while the `with` block runs.
 
     Yields a function that must be called with each event of the agent, so that notifications are sent also if
-    the disk fails. After the block, notifications that are not yet accepted have `times.drain_s` left.
+    the disk fails. After the block, notifications that are not yet accepted have `times.drain_s` left. If
+    the block is cancelled, as by a reload, only those that are under way have.
 
     Args:
         journal: the journal from which the notifications are made. It need not exist yet.
@@ -133,26 +134,29 @@ async def alert_notifier(
         notifier = _Notifier(stored, receivers, around, origin, wall_offset_s, link)
         await notifier.resume()
         await around.sender.prepare()
-        async with trio.open_nursery() as background:
-            background.start_soon(keep_running, PART, notifier.keep_saving)
-            background.start_soon(keep_running, PART, notifier.take_unwritten)
-            if link.answers.urls or stored.memory.absences:
-                background.start_soon(keep_running, PART, notifier.watch_peers)
-            for receiver in receivers:
-                background.start_soon(keep_running, receiver.part, receiver.run)
-            async with trio.open_nursery() as sending:
-                sending.start_soon(keep_running, PART, notifier.read)
-                for recipient in notifier.recipients:
-                    send = partial(recipient.keep_sending, notifier.stopping, notifier.save_soon)
-                    sending.start_soon(keep_running, recipient.receiver.part, send)
-                yield notifier.handlers()
-                notifier.stopping.set()
-                sending.cancel_scope.deadline = trio.current_time() + around.times.drain_s
-            background.cancel_scope.cancel()
-        if standing is not None:
-            await notifier.end_earlier_alerts(standing)
-        with isolated(PART):
-            await notifier.save()
+        try:
+            async with trio.open_nursery() as background:
+                background.start_soon(keep_running, PART, notifier.keep_saving)
+                background.start_soon(keep_running, PART, notifier.take_unwritten)
+                if link.answers.urls or stored.memory.absences:
+                    background.start_soon(keep_running, PART, notifier.watch_peers)
+                for receiver in receivers:
+                    background.start_soon(keep_running, receiver.part, receiver.run)
+                async with trio.open_nursery() as sending:
+                    sending.start_soon(keep_running, PART, notifier.read)
+                    for recipient in notifier.recipients:
+                        send = partial(recipient.keep_sending, notifier.stopping, notifier.save_soon)
+                        sending.start_soon(keep_running, recipient.receiver.part, send)
+                    try:
+                        yield notifier.handlers()
+                    finally:
+                        sending.cancel_scope.deadline = notifier.stop()
+                background.cancel_scope.cancel()
+            if standing is not None:
+                await notifier.end_earlier_alerts(standing)
+        finally:
+            with trio.move_on_after(around.times.drain_s, shield=True), isolated(PART):  # a reload cancels
+                await notifier.save()
 
 
 async def send_tests(alerts: Alerts, origin: NotificationOrigin) -> dict[str, str]:
@@ -247,6 +251,15 @@ class _Notifier:
         self._position = min((recipient.saved for recipient in self.recipients), default=stored.newest)
         if problem := stored.problem():
             self._around.say(problem)
+
+    def stop(self) -> float:
+        """Begin to end the sending, and return the time by which it must be over."""
+        self.stopping.set()
+        deadline = trio.current_time() + self._around.times.drain_s
+        for recipient in self.recipients:
+            if recipient.messages:
+                recipient.messages.finish_by(deadline)
+        return deadline
 
     # --- from the events to the queues ---
 

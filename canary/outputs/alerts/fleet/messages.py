@@ -124,6 +124,11 @@ class SharedMessages:
         """Of the open incidents that share an alert, that with the highest rank sends its messages."""
         self._changes: dict[str, tuple[int, UnsentChange | None]] = {}
         """Subject -> the number of the last message, and what has changed since that one."""
+        self._sending = trio.CancelScope()
+
+    def finish_by(self, deadline: float) -> None:
+        """Limit the time for a message that is under way. A cancellation alone does not end that."""
+        self._sending.deadline = deadline
 
     async def send(
         self, due: DueNotification, deliver: Deliver, latest: Callable[[str], Notification | None]
@@ -139,9 +144,13 @@ class SharedMessages:
                 await self._wait_for_turn(due.notice)
                 due = replace(due, notice=latest(due.notice.subject) or due.notice)
                 view, stage = self._decide(due)
-            result = (
-                await self._send(due, view, stage, deliver) if stage else self._without_message(due, view)
-            )
+            if stage is None:
+                result = self._without_message(due, view)
+            else:
+                result = AttemptResult("later", retry_after_s=self.review_s)
+                # A request that a reload cancels may have arrived, and the next agent would repeat it.
+                with trio.CancelScope(shield=True, deadline=self._sending.deadline) as self._sending:
+                    result = await self._send(due, view, stage, deliver)
         finally:
             self.log.marked = ""
         if result.status in ("retry", "gone"):
