@@ -187,6 +187,8 @@ class NodeRollout(Struct, frozen=True, gc=False):
     """Since when the nodes that it has started are gone."""
     stateful_set: str = ""
     """The Kubernetes StatefulSet whose pods were replaced."""
+    is_being_undone: bool = False
+    """True once a later node has begun to replace those that it has started."""
 
     @property
     def starts(self) -> list[NodeChange]:

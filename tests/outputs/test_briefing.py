@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from canary.events import (
     Activity,
     Basis,
-    ConnectedNode,
     Deploy,
     Doubt,
     Episode,
@@ -324,27 +323,12 @@ def test_a_rollback_neither_leads_to_the_running_build_nor_undoes_a_rollback(bui
     assert briefing(down).advice == advice
 
 
-BAD_SET, GOOD_SET = "chat-5c6b7f9d84", "chat-7d9f8b6c5d"
-
-
-@pytest.mark.parametrize(
-    ("replica_set", "later", "is_first_connected", "action"),
-    [
-        (BAD_SET, BAD_SET, False, Remedy.UNDO_ROLLOUT),
-        (BAD_SET, GOOD_SET, True, Remedy.CHECK_ROLLOUT),
-        ("", GOOD_SET, True, Remedy.UNDO_ROLLOUT),
-        ("", GOOD_SET, False, Remedy.CHECK_ROLLOUT),
-    ],
-)
-def test_a_rollout_whose_nodes_are_being_replaced_is_not_undone_again(
-    replica_set, later, is_first_connected, action
-):
-    nodes = f"{BAD_SET}-bbbbb", f"{later}-ccccc"
-    rollout = NodeRollout((NodeChange("us", nodes[0], NodeEvent.JOINED, ONSET),), replica_set, nodes, True)
-    connected = tuple(ConnectedNode(name, "") for name in nodes[not is_first_connected :])
-    measured = (ShardResults("us", (), (), connected_nodes=connected),)
-    brief = briefing(failure(EVERYWHERE, deploys=(), rollout=rollout, measured=measured))
-    assert brief.advice.action is action
+@pytest.mark.parametrize("replica_set", ["", "chat-5c6b7f9d84"])
+def test_a_rollout_whose_nodes_are_being_replaced_is_not_undone_again(replica_set):
+    rollout = NodeRollout((NodeChange("us", "n4", NodeEvent.JOINED, ONSET),), replica_set, ("n4",), True)
+    states = rollout, replace(rollout, is_being_undone=True)
+    actions = [briefing(failure(EVERYWHERE, deploys=(), rollout=state)).advice.action for state in states]
+    assert actions == [Remedy.UNDO_ROLLOUT, Remedy.CHECK_ROLLOUT]
 
 
 def refusing(code: ErrorCode, receive: RowState = RowState.OK, **changes) -> Incident:

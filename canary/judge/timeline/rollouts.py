@@ -98,7 +98,10 @@ def updated_rollout(
         rollout = replace(rollout, is_suspect=True)
 
     # Undone? If the failure is that sessions are lost, new nodes that disappear are its symptom, no rollback.
-    if failure.kind is not Kind.DETACHED and _is_undone(timeline, rollout, all_starts):
+    are_gone = [False] if failure.kind is Kind.DETACHED else _are_gone(timeline, rollout, all_starts)
+    if _is_being_undone(rollout, are_gone):
+        rollout = replace(rollout, is_being_undone=True)
+    if all(are_gone):
         return replace(rollout, undone_wall=rollout.undone_wall or now_wall)
     return replace(rollout, undone_wall=None)
 
@@ -216,8 +219,16 @@ def _first_pass(changes: Sequence[NodeChange]) -> list[NodeChange]:
     return list(by_node.values())
 
 
-def _is_undone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[NodeChange]) -> bool:
-    """Return True if each node that the rollout has started is gone, or has started again since.
+def _is_being_undone(rollout: NodeRollout, are_gone: Sequence[bool]) -> bool:
+    """Return True if a rollback seems to have begun. Its last step may come minutes later."""
+    if not rollout.replica_set:
+        return any(are_gone)
+    # A pod of the new ReplicaSet may be gone because it has crashed.
+    return any(replica_set_of(node) not in ("", rollout.replica_set) for node in rollout.new_nodes)
+
+
+def _are_gone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[NodeChange]) -> list[bool]:
+    """Return for each node that the rollout has started whether it is gone, or has started again since.
 
     These are the nodes of `rollout.starts`, the later pods of its ReplicaSet, and its later replacements.
     Other later nodes in `all_starts` may be those of the rollback.
@@ -229,8 +240,8 @@ def _is_undone(timeline: Timeline, rollout: NodeRollout, all_starts: Sequence[No
         own_starts += _first_pass(all_starts)
     restarts = [start for start in all_starts if start.event is not NodeEvent.JOINED]
     last_restart_wall = {restart.node: restart.wall for restart in restarts}
-    for start in own_starts:
-        has_restarted = start.node in last_restart_wall and last_restart_wall[start.node] > start.wall
-        if not has_restarted and not timeline.has_left_shard(start.shard, start.node):
-            return False
-    return True
+    return [
+        last_restart_wall.get(start.node, start.wall) > start.wall
+        or timeline.has_left_shard(start.shard, start.node)
+        for start in own_starts
+    ]

@@ -56,7 +56,7 @@ WORDS = {
     Remedy.CHECK_PROXY: "check the proxy in front of the chat, and whether each node accepts connections",
     Remedy.AWAIT_TESTS: "wait for canary's next message, which shows whether removing {names} has helped",
     Remedy.CHECK_TIME_LIMIT: "find the time limit on connections, such as a timeout of the load balancer",
-    Remedy.CHECK_ROLLOUT: "check whether the rollout is being undone, because newer nodes have started",
+    Remedy.CHECK_ROLLOUT: "check whether the rollout is being undone, because its nodes are being replaced",
     Remedy.TRY_OTHER_ACCOUNT: "try {names} with another account, and read the logs there",
     Remedy.READ_CHAT_LOGS: "read the chat's logs from when this began, and find what changed then",
 }

@@ -107,7 +107,7 @@ STEPS = (
     Step(
         "newer nodes have begun to replace those of a suspect rollout",
         Remedy.CHECK_ROLLOUT,
-        lambda findings: findings.suspects.may_be_undone,
+        lambda findings: findings.suspects.rollout is not None and findings.suspects.rollout.is_being_undone,
     ),
     Step("a suspect rollout has a new ReplicaSet", Remedy.UNDO_ROLLOUT, names=conditions.new_replica_set),
     # A suspect rollout without a new ReplicaSet. `advice_text` adds `advice_without_rollout` to its words.

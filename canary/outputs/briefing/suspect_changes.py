@@ -21,7 +21,7 @@ from typing import NamedTuple
 from canary.events import ASPECTS, Aspect, Deploy, FailingDelivery, Incident, NodeRollout
 from canary.judge.place.place import Place
 from canary.judge.place.suspects import is_on_a_link
-from canary.judge.timeline.rollouts import SOON_S, replica_set_of
+from canary.judge.timeline.rollouts import SOON_S
 
 SELDOM_TESTED = (Aspect.CONNECT, Aspect.READ, Aspect.LOOK)
 """New connections, reads and lookups are tested far less often than deliveries."""
@@ -38,8 +38,6 @@ class Suspects(NamedTuple):
     """The suspect builds, if no node runs any of them any more."""
     rollout: NodeRollout | None = None
     """The suspect rollout, which has brought no new build."""
-    may_be_undone: bool = False
-    """True if newer nodes have begun to replace those of `rollout`."""
 
     @property
     def await_test(self) -> bool:
@@ -66,23 +64,8 @@ def suspects_of(incident: Incident, place: Place) -> Suspects:
     suspects = _suspect_builds(incident, place)
     last_failure_wall = incident.last_failure_wall or incident.onset_wall
     if incident.rollout and incident.rollout.may_cause(last_failure_wall):
-        return suspects._replace(
-            rollout=incident.rollout, may_be_undone=_is_replaced(incident.rollout, incident)
-        )
+        return suspects._replace(rollout=incident.rollout)
     return suspects
-
-
-def _is_replaced(rollout: NodeRollout, incident: Incident) -> bool:
-    """Return True if later nodes seem to be those of a rollback, and not further ones of this rollout.
-
-    The last of its own nodes may be stopping for a minute more, and `undone_wall` waits for that.
-    """
-    started = {start.node for start in rollout.starts}
-    later = set(rollout.new_nodes) - started
-    if rollout.replica_set:
-        return any(replica_set_of(node) not in ("", rollout.replica_set) for node in later)
-    connected = {node.name for results in incident.measured for node in results.connected_nodes}
-    return bool(later and connected) and not started <= connected
 
 
 def _suspect_builds(incident: Incident, place: Place) -> Suspects:

@@ -13,7 +13,7 @@ from enum import Enum
 from math import hypot
 from typing import NamedTuple
 
-from canary.events import Activity, Episode, Form, Phase, ResultRow, RowAlarm
+from canary.events import ASPECTS, Activity, Aspect, Episode, Form, Phase, ResultRow, RowAlarm
 from canary.judge.incident.escalation import FAR_MORE_FACTOR, FAR_MORE_SHARE
 from canary.judge.share.leading import GROWN_FACTOR, TESTS_MIN
 from canary.judge.share.sums import summed
@@ -174,7 +174,9 @@ def _has_grown(sent: Claim, claim: Claim) -> bool:
     if claim.suspects.await_test:  # the suspect was just rolled back, and tests have yet to show the effect
         return False
     alarmed = [row for row in claim.rows if row.hurts and row.alarm is RowAlarm.OWN]
-    return any(_exceeds(row, sent) for row in (claim.counted, *alarmed))
+    # A row of lookups counts the missing messages since the onset. Its share grows as the searches end.
+    live = (row for row in (claim.counted, *alarmed) if not (row.kind and ASPECTS[row.kind] is Aspect.LOOK))
+    return any(_exceeds(row, sent) for row in live)
 
 
 def _exceeds(present: ResultRow, sent: Claim) -> bool:

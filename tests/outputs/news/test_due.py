@@ -260,6 +260,10 @@ def test_an_exact_share_is_beyond_chance(is_exact):
     assert bool(news_between(claim_of(with_row(Kind.UNDELIVERED, 4, 12)), claim_of(now))) is is_exact
 
 
+def test_searches_that_end_are_no_growth():
+    assert news_between(claim_of(with_row(Kind.LOST, 6, 11)), claim_of(with_row(Kind.LOST, 103, 116))) == {}
+
+
 def test_a_share_that_it_has_had_before_is_no_growth():
     high, low = with_row(Kind.REJECTED, 60, 100), with_row(Kind.REJECTED, 20, 100)
     relapse = replace(low, measured=(replace(low.measured[0], worst=high.measured[0].worst),))

@@ -12,6 +12,7 @@ from tests.simulation.incidents.rollouts import (
     CALM_S,
     GOOD_SET,
     REDIS,
+    STALE_S,
     Play,
     bad_rollout,
     run,
@@ -36,8 +37,13 @@ def test_a_bad_rollout_pages_once_and_is_named(play, within_s):
     assert result.incidents == 1
     assert "PAGE" not in [message.stage for message in later]
     assert result.bad_pods[0].name in page.briefing["changed"]
-    assert page.briefing["advice"]["action"] == "undo-rollout"
-    assert page.briefing["advice"]["names"] == ([] if play.reach == "addresses" else [BAD_SET])
+    bad_at = result.bad_pods[0].ready_at
+    good_at = [pod.ready_at for pod in result.chat.pods if pod.engine == REDIS and pod.ready_at > bad_at]
+    if page.at < min(good_at):
+        assert page.advice == ("undo-rollout", set() if play.reach == "addresses" else {BAD_SET})
+    else:  # a stale DNS answer has hidden the mix of old and new pods, until the rollback mixed them again
+        assert (play.reach, page.advice) == ("addresses", ("check-rollout", set()))
+    assert "undo-rollout" not in [one.advice[0] for one in later if one.at > min(good_at) + STALE_S]
     assert result.wrongly_advised == []
     assert result.recovering_s < within_s
     assert later[-1].stage == "RESOLVED"
