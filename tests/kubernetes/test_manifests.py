@@ -113,7 +113,7 @@ def test_a_chat_without_a_ready_pod_pages_and_is_not_taken_for_canarys_network(n
         stage.wait_messages(calm_end, WAIT_S)
         print(stage.story())
         (page,) = pages_of(stage.messages())
-        assert " is ready" in page.text
+        assert {"api": "selects no pod", "dns": "no pod is ready"}[mode] in page.data["summary"]
         assert page.data["briefing"]["advice"]["action"] not in ("try-elsewhere", "check-network")
         assert calm_end(stage.messages())
 

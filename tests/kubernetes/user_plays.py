@@ -17,6 +17,13 @@ LASTS_S = 60
 """How long a fault lasts at least. Canary must not report an end meanwhile."""
 UNREADY_S = 20
 
+ASK_DNS = """
+import socket, sys, time
+while socket.gethostbyname("chat-nodes") not in sys.argv:
+    time.sleep(0.5)
+print(time.time())
+"""
+
 
 def _patch(service: str, **spec: object) -> tuple[str, ...]:
     return ("patch", f"service/{service}", f"--patch={json.dumps({'spec': spec})}")
@@ -71,7 +78,10 @@ def way_in_misses(stage: Stage, messages: list[Message]) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class BlueGreen:
-    """Both Services switch to pods with another Redis prefix. The old pods keep their users."""
+    """Both Services switch to pods with another Redis prefix. The old pods keep their users.
+
+    With DNS, the time for the page counts from its first new answer, which its cache delays by up to 30 s.
+    """
 
     mode: str
 
@@ -90,12 +100,21 @@ class BlueGreen:
             time.sleep(CALM_S)
             began_at = time.time()
             stage.change(*_patch("chat", selector={"colour": "green"}), "service/chat-nodes")
-            page_s, misses = _watch_fault(stage, began_at, SPLIT_PAGE_S_MAX)
+            lag_s = _wait_green_in_dns(stage) - began_at if self.mode == "dns" else 0
+            page_s, misses = _watch_fault(stage, began_at, lag_s + SPLIT_PAGE_S_MAX)
             users = stage.note_users(began_at)
             stage.change("delete", "deployment/chat")
             stage.wait_messages(calm_end, WAIT_S)
             demands = {"users missed nothing": users.missing, "not RECOVERING": calm_end(stage.messages())}
-        return Outcome(misses + unmet(demands), f"page {after(page_s)}; users: {users}")
+        lag = f", new answer of DNS {after(lag_s)}" if lag_s else ""
+        return Outcome(misses + unmet(demands), f"page {after(page_s)}{lag}; users: {users}")
+
+
+def _wait_green_in_dns(stage: Stage) -> float:
+    """Return the Unix time at which DNS first gives the agent's pod the address of a green pod."""
+    green = [pod.address for pod in stage.pods() if pod.name.startswith("green")]
+    words = ["exec", "deployment/canary", "--", "timeout", WAIT_S, "python", "-c", ASK_DNS, *green]
+    return float(stage.namespace.kubectl(*words))
 
 
 @dataclass(frozen=True, slots=True)
