@@ -175,8 +175,8 @@ def test_the_job_of_the_gate_promotes_a_healthy_replica_set(node):
     with stage_without_agent(node, RESULTS / "gate-job", PLAIN_CHAT) as stage:
         namespace = stage.namespace
         (old,) = {pod.revision for pod in stage.pods()}
-        stage.change("patch", "deployment/chat", '--patch={"spec": {"minReadySeconds": 3600}}')  # it stalls
         stage.change("set", "env", "deployment/chat", "A_SETTING=harmless")
+        stage.change("rollout", "pause", "deployment/chat")
         (new,) = eventually(lambda: {pod.revision for pod in stage.pods() if pod.ready_at} - {old})
         config = stage.values("api")["config"].replace('"chat-nodes"', '"chat"')
         secrets = {"regions.toml": config, **STAGE_SECRETS}
