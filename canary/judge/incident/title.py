@@ -233,13 +233,12 @@ def _rank(symptom: Symptom, summary: SymptomSummary) -> tuple[int, int, bool, bo
     final.
     """
     is_sampled, is_stale = symptom.source is Aspect.LOOK, symptom.alarm is Kind.STALE
-    return (
-        -severity_of(summary.kind),
-        GRAVITY.index(summary.kind),
-        not summary.scope.rules,
-        is_sampled,
-        is_stale,
-    )
+    return *rank_of(summary.kind), not summary.scope.rules, is_sampled, is_stale
+
+
+def rank_of(kind: Kind) -> tuple[int, int]:
+    """Return a key that is lowest for the gravest kind."""
+    return -severity_of(kind), GRAVITY.index(kind)
 
 
 def is_brief(kind: Kind, episodes: Sequence[Episode]) -> bool:

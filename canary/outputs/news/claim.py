@@ -5,10 +5,13 @@ agents, pass their combined record: `canary/judge/incident/combine_records.py` h
 Do not combine the agents' claims instead: the place must be found from the evidence of all agents together.
 """
 
+from math import inf
+
 from msgspec import Struct
 
 from canary.events import Activity, Form, Incident, Kind, Pattern, Phase, ResultRow, RowState
 from canary.judge.incident.course.phases import phase_of
+from canary.judge.incident.title import rank_of
 from canary.judge.place.place import Place
 from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import is_down
@@ -94,6 +97,13 @@ class Claim(Struct, frozen=True, kw_only=True):
     @property
     def last_failure_wall(self) -> float:
         return self.incident.last_failure_wall or 0.0
+
+    @property
+    def graver_until_wall(self) -> float:
+        """The last failure of a graver kind than that of the title, among those that have ended, or -inf."""
+        rank = rank_of(self.incident.kind)
+        ended = (episode for episode in self.incident.episodes if not episode.is_present)
+        return max((episode.last_wall for episode in ended if rank_of(episode.kind) < rank), default=-inf)
 
 
 def claim_of(incident: Incident) -> Claim:

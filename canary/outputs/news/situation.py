@@ -23,6 +23,7 @@ from math import inf
 from msgspec import Struct
 
 from canary.events import Phase
+from canary.judge.incident.title import LASTING_S
 from canary.judge.share.leading import TESTS_MIN
 from canary.outputs.news.claim import Claim
 from canary.outputs.news.differences import News, news_between
@@ -235,14 +236,20 @@ class Situation:
 
         The clock alone never makes such an update due, because the chat may have been repaired meanwhile.
         With the defaults, the pause is 45 s up to the fourth message in a row, then 90, 180 and 300 s.
+
+        Lesser failures often outlast a repair by some seconds. So before such a kind gives a message its
+        title, it must fail `LASTING_S` after the graver kinds have ended.
         """
-        if self.change is None or self.subject.claim is None:
+        sent, claim = self.last.claim, self.subject.claim
+        if self.change is None or claim is None:
             return False
         doublings = min(max(self.last.in_a_row - BURST, 0), 10)  # the limit only prevents an overflow
         pause_s = min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
         wait_s = STEADY_S if News.MAY_PAGE in self.news else steady_s
         due_wall = max(self.last.wall + pause_s, self.change.wall + min(wait_s, pause_s))
-        return self.has_settled and min(self.subject.claim.last_failure_wall, self.wall) >= due_wall
+        if sent and sent.incident.kind is not claim.incident.kind:
+            due_wall = max(due_wall, claim.graver_until_wall + LASTING_S)
+        return self.has_settled and min(claim.last_failure_wall, self.wall) >= due_wall
 
     @property
     def fails_again(self) -> bool:

@@ -9,6 +9,7 @@ from canary.events import (
     Basis,
     Deploy,
     Doubt,
+    Episode,
     Form,
     Incident,
     Kind,
@@ -222,6 +223,13 @@ def disconnected(clients: int, **fields) -> Incident:
 def test_an_alarm_that_comes_after_the_repair_is_not_sent(ago_s, message):
     refusing = with_row(Kind.UNCONNECTABLE, 7, 21)
     assert message_due(after(40, 60, PAGED, refusing, ago_s)).message is message
+
+
+@pytest.mark.parametrize(("wall", "message"), [(60, Message.NOTHING), (80, Message.UPDATE)])
+def test_a_lesser_failure_that_outlasts_a_repair_titles_no_message_until_it_has_lasted(wall, message):
+    episodes = (Episode(Kind.UNDELIVERED, 0.0, 50.0, False), Episode(Kind.UNREADABLE, 0.0, wall, True))
+    reading = with_row(Kind.UNREADABLE, 2, 2, episodes=episodes)
+    assert message_due(after(30, wall, PAGED, reading)).message is message
 
 
 @pytest.mark.parametrize(
