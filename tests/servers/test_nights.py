@@ -104,8 +104,11 @@ def false_course(night: Night, messages: list[Json], failed_walls: list[float]) 
     changes = len({act.title for act in night.acts}) - 1
     if len(stages) > MESSAGES_MAX + changes or stages.count("RECOVERING") > 1:
         yield f"too many messages: {stages}"
-    if len({message["subject"] for message in messages}) != 1 or "unobserved" in messages[-1]:
-        yield "it is not one incident that ends with proof"
+    if len({message["subject"] for message in messages}) != 1:
+        yield "it is not one incident"
+    # A restart closes the connections that have failed, so canary cannot test these again.
+    if "unobserved" in messages[-1] and not any(act.restarts_agent for act in night.acts):
+        yield "it ends without proof"
 
 
 @pytest.mark.long

@@ -173,6 +173,7 @@ def _with_own_rules(tests: FailureTests, circumstances: Circumstances, before: A
             or _has_replaced(tests, circumstances, cause, fault)
             or any(share_a_place(own, fault) for own in known)
             or not before.carried_places.isdisjoint(fault.rule.conjunctions)
+            or _may_be_at_carried_place(before, cause, fault)
         ):
             own_rules.setdefault(fault.kind, []).append(fault.rule)
     return replace(before, fault=cause, own_rules=own_rules, everywhere_at=everywhere_at)
@@ -187,7 +188,19 @@ def _has_cause_of(
         fault, known.known_faults
     ):
         return True
+    if _may_be_at_carried_place(known, known.fault, fault):
+        return True
     return any(have_one_cause(own, fault) for own in known.known_faults)
+
+
+def _may_be_at_carried_place(known: Attribution, cause: Fault, fault: Fault) -> bool:
+    """Return True if the place of an earlier run has had no trial yet, and `fault` may be the reason.
+
+    A canary learns the name of its node from a session. So one that cannot connect after a restart of the
+    agent may be on the node that was failing.
+    """
+    is_untested = bool(known.carried_places) and not cause.place.shards
+    return is_untested and fault.kind is Kind.DETACHED
 
 
 def _is_by_rollout(tests: FailureTests, circumstances: Circumstances, fault: Fault) -> bool:
