@@ -193,6 +193,21 @@ def test_the_journal_gives_the_counts_of_the_running_agent(tmp_path, timeline, h
     assert astuple(found) == pytest.approx(astuple(measured(timeline)), abs=len(NODES))
 
 
+@pytest.mark.slow
+def test_a_dead_way_in_fails_all_deliveries_live_and_in_the_journal(tmp_path):
+    config = one_shard()
+    (shard,) = config.shards
+    with_way_in = replace(shard, way_in=shard.entries[0], entries=shard.entries[1:])
+    simulation = simulate(
+        dead_node,
+        config=replace(config, shards=(with_way_in,)),
+        network=lambda _, *arguments: MemoryNetwork(config.shards, *arguments),
+    )
+    live = total(counts_of_run(simulation.events))
+    assert live.share == pytest.approx(5 / 25, abs=0.04)
+    assert astuple(read(write(tmp_path / "canary.sqlite", simulation))) == pytest.approx(astuple(live), abs=3)
+
+
 def test_the_journal_has_what_was_due_from_another_agent(tmp_path):
     found = read(write(tmp_path / "canary.sqlite", far_agent()))
     assert astuple(found) == pytest.approx(astuple(total(counts_of_run(far_agent().events))), abs=3 * ROUTES)

@@ -30,6 +30,7 @@ Begin with `meter.py`.
     slots.py           when a slot is opened, reported and removed
     parts.py           how the deliveries of one heartbeat count
     interruptions.py   how a delivery counts during a gap between sessions, or a fault of the agent
+    way_in.py          how the deliveries of a shard with `public_url` count
     ways.py            the four ways
     sums.py            sums of the reported counts
 """

@@ -43,6 +43,7 @@ class Interruptions:
         self._plan = plan
         shorter_s = plan.shorter_down_s
         self._own_down_s = {one.name: shorter_s[one.shard] for one in plan.members if one.shard in shorter_s}
+        self._own_down_s |= plan.at_way_in
         self._gaps = defaultdict[CanaryName, list[_Gap]](list)
         self._stalls = deque[_Gap]()
 

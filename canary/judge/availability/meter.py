@@ -50,6 +50,7 @@ from canary.judge.availability.parts import (
 )
 from canary.judge.availability.plan import DeliveryPlan
 from canary.judge.availability.slots import OpenSlots, SenderSlot, SlotKey
+from canary.judge.availability.way_in import WayInRule
 from canary.judge.availability.ways import ARRIVED, FAILED, UNWATCHED
 from canary.judge.batches import Completed, Deliveries, Expected
 from canary.judge.user_share import UserFailures
@@ -105,6 +106,7 @@ class AvailabilityMeter:
             plans_by_sender[sender.name] = plan.on(sender.shard)
         self._interruptions = Interruptions(plan)
         self._rules = PartRules(plan, plans_by_sender, self._interruptions)
+        self._way_in = WayInRule(plan, self._interruptions)
         self._slots = OpenSlots(plans_by_sender, self._remote, since_at)
         self._awaited: dict[HeartbeatId, AwaitedHeartbeat] = {}
         self._refused: set[CanaryName] = set()
@@ -162,7 +164,7 @@ class AvailabilityMeter:
         self._measured_at = now
         self._slots.open_remote(now)
         final = [key for key, slot in self._slots.items() if slot.is_final(now)]
-        measured = self._measure(final, now)
+        measured = self._measure(self._way_in.in_whole_periods(final, self._slots), now)
         oldest_at = min([slot.due_at for slot in self._slots.values()], default=now)
         settled_at = min(oldest_at, now - self._plan.settle_s)
         self._interruptions.forget(settled_at)
@@ -239,13 +241,13 @@ class AvailabilityMeter:
         # The keys with a heartbeat, or with a fault of this agent. For all others, the sender's agent was
         # silent. That is exact only with `by_sender`, which the journal uses to evaluate silences.
         explained: set[_SumKey] = set()
-        for slot in slots:
+        countable = [(slot, self._countable(slot, now)) for slot in slots]
+        for slot, heartbeats in self._way_in.applied_to(countable):
             key: _SumKey = slot.period, (slot.sender if self._by_sender else slot.plan.period_s)
             if slot.heartbeats or self._interruptions.is_own_fault(slot.due_at, slot.plan.deadline_s):
                 explained.add(key)
-            heartbeats = self._countable(slot, now)
             for parts in heartbeats:
-                for group, way, number in parts:
+                for (group, _), way, number in parts:
                     if (key, group) not in sums:
                         sums[key, group] = _SlotSum(slot.due_at, [0.0, 0.0, 0.0, 0.0])
                     sums[key, group].by_way[way] += number / len(heartbeats)  # they share the weight of one

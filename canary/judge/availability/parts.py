@@ -16,7 +16,17 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import ACCEPTED, UNKNOWN, CanaryName, Closed, DeliveryGroup, Labels, Settled, Verdict
+from canary.events import (
+    ACCEPTED,
+    UNKNOWN,
+    WAY_IN,
+    CanaryName,
+    Closed,
+    DeliveryGroup,
+    Labels,
+    Settled,
+    Verdict,
+)
 from canary.events import FAILED as FAILED_VERDICTS
 from canary.judge.availability.interruptions import Interruptions
 from canary.judge.availability.plan import DeliveryPlan, Member
@@ -52,7 +62,13 @@ class UnsentHeartbeat(NamedTuple):
     """The way of its deliveries. None: the sender had no session, so the way depends on that gap."""
 
 
-Part = tuple[DeliveryGroup, int, int]
+class PartGroup(NamedTuple):
+    labels: DeliveryGroup
+    is_to_way_in: bool
+    """True if the receiver is the canary at a `public_url`; see `way_in.py`."""
+
+
+Part = tuple[PartGroup, int, float]
 """A number of deliveries: their group, the way in which they count, and how many."""
 
 HeartbeatState = list[Part] | AwaitedHeartbeat | Closed | UnsentHeartbeat
@@ -163,7 +179,7 @@ class PartRules:
         for receiver, group in self._planned(sender):
             yield group, self._interruptions.way_in_gap(receiver, due_at, period_s, otherwise=UNWATCHED), 1
 
-    def _planned(self, name: CanaryName) -> Iterator[tuple[CanaryName, DeliveryGroup]]:
+    def _planned(self, name: CanaryName) -> Iterator[tuple[CanaryName, PartGroup]]:
         """Yield each receiver of a sender, with the group of its deliveries.
 
         An old journal may lack the receivers. The sender then counts as its only one.
@@ -171,7 +187,8 @@ class PartRules:
         sender = self._senders.get(name) or Member(name, UNKNOWN, UNKNOWN)
         build = self._builds.get(name, UNKNOWN)
         for receiver in self._receivers.get(sender.shard, [sender]):
-            yield receiver.name, DeliveryGroup(sender.shard, sender.region, receiver.region, build)
+            labels = DeliveryGroup(sender.shard, sender.region, receiver.region, build)
+            yield receiver.name, PartGroup(labels, receiver.name in self._plan.at_way_in)
 
 
 def decided_parts(closed: Closed) -> list[Part]:
@@ -181,13 +198,18 @@ def decided_parts(closed: Closed) -> list[Part]:
     """
     if closed.answer != ACCEPTED or not closed.settled:
         return []
-    numbers = Counter([(settled.labels.receiver.region, settled.verdict) for settled in closed.settled])
-    if any(verdict not in DECIDED for _, verdict in numbers):
+    ends = [(settled.labels.receiver, settled.verdict) for settled in closed.settled]
+    numbers = Counter([(receiver.region, receiver.node == WAY_IN, verdict) for receiver, verdict in ends])
+    if any(verdict not in DECIDED for _, _, verdict in numbers):
         return []
     shard, sender = closed.heartbeat.shard, closed.settled[0].labels.sender
     return [
-        (DeliveryGroup(shard, sender.region, region, sender.build), DECIDED[verdict], number)
-        for (region, verdict), number in numbers.items()
+        (
+            PartGroup(DeliveryGroup(shard, sender.region, region, sender.build), is_to_way_in),
+            DECIDED[verdict],
+            number,
+        )
+        for (region, is_to_way_in, verdict), number in numbers.items()
     ]
 
 
@@ -196,5 +218,6 @@ def as_arrived(closed: Closed) -> list[Part]:
     return [(_group(settled.labels), ARRIVED, 1) for settled in closed.settled]
 
 
-def _group(labels: Labels) -> DeliveryGroup:
-    return DeliveryGroup(labels.shard, labels.sender.region, labels.receiver.region, labels.sender.build)
+def _group(labels: Labels) -> PartGroup:
+    group = DeliveryGroup(labels.shard, labels.sender.region, labels.receiver.region, labels.sender.build)
+    return PartGroup(group, labels.receiver.node == WAY_IN)

@@ -1,6 +1,6 @@
 """Which deliveries are due in a run, and the numbers of the periods in which they are counted."""
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from math import floor
 from typing import NamedTuple
 
@@ -38,10 +38,12 @@ class DeliveryPlan(Struct, frozen=True):
     """The period and the deadline of each shard on which one of them is shorter."""
     shorter_down_s: dict[str, float] = {}
     """The `session_down` of each shard on which it is shorter than `session_down_s`."""
+    at_way_in: dict[CanaryName, float] = {}
+    """The members and remote senders at a `public_url`, each with its `session_down`."""
 
     @classmethod
     def of(
-        cls, config: Config, canaries: Iterable[Canary], remote_senders: Iterable[Canary] = ()
+        cls, config: Config, canaries: Sequence[Canary], remote_senders: Sequence[Canary] = ()
     ) -> "DeliveryPlan":
         members = tuple(
             Member(canary.name, canary.shard, canary.region) for canary in canaries if canary.member
@@ -55,6 +57,12 @@ class DeliveryPlan(Struct, frozen=True):
         }
         down_s = {shard: config.session_down_s(shard) for shard in timings}
         longest_down_s = max(down_s.values(), default=config.detection.session_down_s)
+        # A shard's longer time is for the lag of its list of nodes, which the way in does not wait for.
+        at_way_in = {
+            canary.name: min(config.session_down_s(canary.shard), config.detection.session_down_s)
+            for canary in (*canaries, *remote_senders)
+            if canary.is_at_way_in and canary.member
+        }
         return cls(
             slowest.period_s,
             slowest.pause_allowance_s,
@@ -65,6 +73,7 @@ class DeliveryPlan(Struct, frozen=True):
             tuple(Member(sender.name, sender.shard, sender.region) for sender in remote_senders),
             faster,
             {shard: own_s for shard, own_s in down_s.items() if own_s < longest_down_s},
+            at_way_in,
         )
 
     def on(self, shard: str) -> "DeliveryPlan":

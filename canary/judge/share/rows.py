@@ -21,6 +21,7 @@ from canary.events import (
     ASPECTS,
     GRAVITY,
     UNKNOWN,
+    WAY_IN,
     Activity,
     Aspect,
     CanaryName,
@@ -65,6 +66,10 @@ class Result(NamedTuple):
     def is_affected(self) -> bool:
         """True if it has failed or was slow."""
         return self.failed is not None or self.is_slow
+
+    @property
+    def is_through_way_in(self) -> bool:
+        return WAY_IN in (self.sender_node, self.receiver_node)
 
 
 def median_s(results: Iterable[Result]) -> float | None:
@@ -176,6 +181,7 @@ def row_of(
     """
     if not results:
         return ResultRow(activity, RowState.UNTESTED)
+    locating, results = locating or results, _affected_side(results)
     failed = [result for result in results if result.failed]
     slow = [result for result in results if result.is_slow and not result.failed]
     counts = Counter(result.failed for result in failed if result.failed)
@@ -192,7 +198,7 @@ def row_of(
         timed = late
     else:
         timed = [result for result in results if not result.failed]
-    rates = path_rates(row, locating or results)
+    rates = path_rates(row, locating)
     return replace(
         row,
         is_exact=is_exact(results),
@@ -200,6 +206,15 @@ def row_of(
         node=common_node(rates),
         node_pairs=_affected_paths(rates),
     )
+
+
+def _affected_side(results: Sequence[Result]) -> Sequence[Result]:
+    """Return only the tests through the way in, or only those of the nodes, if the others are not affected.
+
+    Every user passes both, so the side that works must not lower the share.
+    """
+    sides = {result.is_through_way_in for result in results if result.is_affected}
+    return [result for result in results if result.is_through_way_in in sides] if sides else results
 
 
 def kinds_in_order(counts: Counter[Kind], tests: int, alarmed: Set[Kind]) -> tuple[tuple[Kind, int], ...]:

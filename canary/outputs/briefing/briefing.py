@@ -215,7 +215,8 @@ def findings_of(incident: Incident) -> Findings:
         unobserved=incident.closed_in_doubt,
         unreached=incident.unreached_nodes,
         unlisted=tuple(node.name for node in connected if node.is_unlisted),
-        has_no_session=any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
+        has_no_session=not place.is_way_in
+        and any(row.kind is Kind.DETACHED and row.share == 1 for row in rows),
         rows=rows,
         breaks_at_age=incident.session_age_s is not None,
         sessions=incident.sessions,

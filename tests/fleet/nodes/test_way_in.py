@@ -10,6 +10,7 @@ from canary.config import ConfigError, parse
 from canary.drivers import OwnFault, Part
 from canary.drivers.plugins import Drivers
 from canary.events import WAY_IN, Acked, Attached, IncidentChanged, NodesReached
+from canary.judge.availability import counts_of_run, total
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.advice import Remedy
 from canary.outputs.functions import untested_ways_in
@@ -77,12 +78,70 @@ def test_a_fault_of_the_way_in_pages_within_40_s_and_blames_no_node(play_shard, 
     assert {node for brief in story.briefings() for node in brief.place.nodes} == {WAY_IN}
     assert {brief.advice.action for brief in story.briefings() if brief.advice} == {Remedy.CHECK_WAY_IN}
     assert story.briefings()[0].headline.startswith("chat: the way in fails")
+    failing = [row for row in story.briefings()[0].rows if row.failed]
+    assert failing
+    assert all(row.failed == row.tests for row in failing)
+
+
+def pass_no_messages(story: Story) -> None:
+    story.world.deaf_accounts.add(CLIENT)
+
+
+def stop_a_node(story: Story) -> None:
+    node = next(node for node in story.world.nodes.values() if node.sessions)
+    node.up = False
+    for session in list(node.sessions):
+        session.end("the connection was reset")
+
+
+def stop_a_node_and_the_way_in(story: Story) -> None:
+    stop_way_in(story)
+    stop_a_node(story)
+
+
+def deafen_the_node_behind_the_way_in(story: Story) -> None:
+    story.world.nodes[session_at_way_in(story).node].build = replace(GOOD, deaf=1.0)
+
+
+def deafen_another_node(story: Story) -> None:
+    nodes = (node for name, node in story.world.nodes.items() if name != session_at_way_in(story).node)
+    next(node for node in nodes if node.sessions).build = replace(GOOD, deaf=1.0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("fault", "share"),
+    [
+        (repair, 1),
+        (stop_way_in, 0),
+        (refuse_all_calls, 0),
+        (pass_no_messages, 0),
+        (stop_a_node_and_the_way_in, 0),
+        (deafen_the_node_behind_the_way_in, 7 / 9),  # it gets only its own messages
+        (deafen_another_node, 7 / 9),
+    ],
+)
+def test_the_availability_is_what_users_get(fault, share):
+    began_at = []
+
+    async def script(story):
+        await trio.sleep(10)
+        fault(story)
+        began_at.append(trio.current_time())
+        await trio.sleep(60)
+
+    story = play(script, nodes=0, line=f"{LISTED}\n{PUBLIC}", period_s=1.0)
+    counts = [(count.due_at - began_at[0], count) for count in counts_of_run(story.events)]
+    assert total(count for after_s, count in counts if after_s < -2).share == 1
+    during = total(count for after_s, count in counts if 2 < after_s < 52)
+    assert during.share == pytest.approx(share, abs=0.01)
+    assert during.due == pytest.approx(4 * 4 * 50, rel=0.05)
 
 
 def test_a_way_in_that_passes_no_messages_is_blamed(play_shard):
     async def script(story):
         await trio.sleep(20)
-        story.world.deaf_accounts.add(CLIENT)
+        pass_no_messages(story)
         await story.until_incident(60)
 
     assert play_shard(script).briefings()[0].advice.action is Remedy.CHECK_WAY_IN
@@ -130,10 +189,7 @@ def test_an_outage_of_all_nodes_counts_only_these(play_shard):
 
 def test_a_dead_node_does_not_hide_a_fault_of_the_way_in(play_shard):
     async def script(story):
-        node = next(node for node in story.world.nodes.values() if node.sessions)
-        node.up = False
-        for session in list(node.sessions):
-            session.end("the connection was reset")
+        stop_a_node(story)
         await trio.sleep(90)
         stop_way_in(story)
         await trio.sleep(40)
