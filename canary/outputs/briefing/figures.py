@@ -23,6 +23,7 @@ from canary.events import (
     RowAlarm,
     RowState,
 )
+from canary.judge.place.incident_place import incident_place
 from canary.judge.share.rows import ACTIVITIES, NOT_IN_TIME, alarmed_kinds
 from canary.judge.share.sums import stated_rows
 
@@ -131,6 +132,16 @@ def _delivery_rate(incident: Incident) -> Rate:
     if incident.has_stopped:
         return max(incident.worst, incident.deliveries, key=lambda rate: rate.share)
     return incident.current
+
+
+def worst_and_mean(incident: Incident) -> tuple[Rate, Rate]:
+    """Return the shares of failed deliveries that a report states. One with a total of 0 is not stated.
+
+    A fault of the way in has none: the counts include the deliveries between the nodes, which no user gets.
+    """
+    if incident_place(incident).is_way_in:
+        return Rate(0, 0), Rate(0, 0)
+    return incident.worst, incident.deliveries
 
 
 def probe_rate(part: FailureRecord) -> Rate:

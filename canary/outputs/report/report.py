@@ -29,7 +29,7 @@ from canary.outputs.availability import (
     unwatched_text,
     whole_numbers,
 )
-from canary.outputs.briefing.figures import incident_leading_row
+from canary.outputs.briefing.figures import incident_leading_row, worst_and_mean
 from canary.outputs.briefing.wordings import latency_text
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.log.entries import LogEntry
@@ -281,7 +281,7 @@ class Report(Struct, frozen=True):
                 *missing,
                 *_lookup_figures(incident),
             ]
-        if incident and incident.worst.total:
+        if incident and worst_and_mean(incident)[0].total:
             return [*self._duration_figures(incident), *_share_figures(incident), *_lookup_figures(incident)]
         # No incident, or none with measured shares.
         figures = [*self._availability_figures()]
@@ -370,7 +370,8 @@ def _share_figures(incident: Incident) -> list[ImpactFigure]:
     what = "deliveries" if incident.function == TEXT else f"results of {incident.function}"
     if incident.users:
         what = "test clients"
-    rates = {"failed at its worst": incident.worst, "failed on average": incident.deliveries}
+    worst, mean = worst_and_mean(incident)
+    rates = {"failed at its worst": worst, "failed on average": mean}
     return [
         ImpactFigure(name, percent(rate.share), f"{rate.missed} of {rate.total} {what}")
         for name, rate in rates.items()

@@ -21,6 +21,7 @@ from canary.journal.sums.runs import WatchedFunction
 from canary.journal.sums.stretches import between, common, without
 from canary.journal.sums.sum import length_s
 from canary.journal.sums.weighing import down_s, share_of_time
+from canary.outputs.briefing.figures import worst_and_mean
 from canary.outputs.functions import rank_of
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.slo.period import Period
@@ -295,6 +296,7 @@ def _incident_times(incident: Incident) -> IncidentTimes:
     def after_onset(wall: float | None) -> float | None:
         return None if wall is None else wall - incident.onset_wall
 
+    worst, mean = worst_and_mean(incident)
     return IncidentTimes(
         incident.id,
         incident.kind,
@@ -306,7 +308,7 @@ def _incident_times(incident: Incident) -> IncidentTimes:
         incident.is_ticket,
         incident.functions,
         incident.duration_s,
-        incident.worst.share if incident.worst.total else None,
-        incident.deliveries.share if incident.deliveries.total else None,
+        worst.share if worst.total else None,
+        mean.share if mean.total else None,
         incident.recovering is not None,
     )

@@ -13,6 +13,7 @@ from canary.events import WAY_IN, Acked, Attached, IncidentChanged, NodesReached
 from canary.judge.availability import counts_of_run, total
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.advice import Remedy
+from canary.outputs.briefing.figures import worst_and_mean
 from canary.outputs.functions import untested_ways_in
 from canary.plan import gate_fleet, make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT
@@ -81,6 +82,7 @@ def test_a_fault_of_the_way_in_pages_within_40_s_and_blames_no_node(play_shard, 
     failing = [row for row in story.briefings()[0].rows if row.failed]
     assert failing
     assert all(row.failed == row.tests for row in failing)
+    assert [rate.total for rate in worst_and_mean(story.incident())] == [0, 0]
 
 
 def pass_no_messages(story: Story) -> None:
