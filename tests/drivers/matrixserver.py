@@ -261,6 +261,7 @@ class InMemory(Sockets):
     """A network that leads to homeservers by host name; `*` is for all other hosts."""
 
     def __init__(self, homeservers: dict[str, Homeserver]) -> None:
+        super().__init__()
         self._homeservers = homeservers
 
     def transport(self) -> httpx.AsyncBaseTransport:

@@ -43,7 +43,7 @@ TEXTS = {
     "incident, resolved": told_widely(Change.RESOLVED),
     "incident, without a collector": told().without_links(),
     "incident, with other kinds and an error": told(
-        kind=Kind.REJECTED, also=(Kind.DETACHED,), reason="HTTP 503"
+        kind=Kind.DETACHED, also=(Kind.REJECTED,), reason="HTTP 503"
     ),
     "incident, minimal": minimal_notification_of(incident_changed(), HERE),
     "blind, opened": blind(over=False),
@@ -83,13 +83,13 @@ def test_an_incident_has_its_briefing_its_links_and_its_times():
 
 
 def test_a_notification_has_all_facts_of_its_event():
+    assert told(Change.RESOLVED, deliveries=Rate(21, 40)).reach == 0.475
     assert without_texts(told_widely(Change.RESOLVED)) == Notification(
         about="incident",
         subject="i7",
-        kind="undelivered",
-        also=("lost", "stale"),
+        kind="lost",
+        also=("undelivered", "stale"),
         shards=("eu", "us"),
-        reach=0.475,
         summary="",
         description="",
         since_wall=WALL_OFFSET_S + 100.0,

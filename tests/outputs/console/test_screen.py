@@ -293,8 +293,8 @@ def test_the_whole_picture_of_a_bad_day():
     )
     slow = replace(
         incident(name="i2"),
-        kind=Kind.LATE,
-        also=(Kind.LOST,),
+        kind=Kind.LOST,
+        also=(Kind.LATE,),
         reason="no disk",
         shards=("singapore", "us-east"),
         scope=Scope(rules, Rate(1, 40)),

@@ -51,11 +51,11 @@ def test_an_open_incident_triggers_an_alert_with_links():
             "severity": "error",
             "timestamp": "2023-11-14T22:15:00.000Z",
             "group": "demo",
-            "class": "undelivered",
+            "class": "lost",
             "custom_details": {
                 "description": told_widely().description,
                 "1. receive": "failing",
-                "2. history": 'messages not stored: "no disk"',
+                "2. history": '21 of 40 not stored: "no disk"',
                 "incident": "i7",
                 "seen from": "singapore, us-east",
             },
