@@ -32,7 +32,7 @@ def test_a_plain_incident_is_right(played):
         ("place", r'"nodes": \[', '"nodes": ["n9"], "others": ['),
         ("change", '"changed": ""', '"changed": "Changed: n1 got build v1."'),
         ("duration", r'("last_failure": "[^T]+T08):01', r"\1:02"),
-        ("harm", r'"names": \["n\d"', '"names": ["n9"'),
+        ("harm", r'"try-other-account", "names": \["n\d"', '"take-out", "names": ["n9"'),
         ("surfaces", r"\d+% of messages did", "30% of messages did"),
     ],
 )
