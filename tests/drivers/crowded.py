@@ -262,8 +262,9 @@ class ScriptedChat(Chat, OddNetwork, ChatServer):
 
     async def talk_oddly(self):
         self._stored[1:1] = ODD_JSON[:3]
-        for frame in (*(self._script.event % one for one in (*ODD_JSON, HUGE)), *self._script.odd_frames):
+        for frame in (*(self._script.event % one for one in ODD_JSON), *self._script.odd_frames):
             self._broadcast(frame)
+        self._broadcast(self._script.event % HUGE)  # last, because it may end the session
 
 
 class EventStreamChat(ScriptedChat):

@@ -120,14 +120,17 @@ async def test_a_stranger_changes_nothing_on_a_healthy_chat(name, seed, watching
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CHATS)
-async def test_a_stranger_ends_no_session_and_is_never_quoted(name, watching, autojump_clock):
+async def test_a_stranger_causes_no_failure_and_is_never_quoted(name, watching, autojump_clock):
     async with watching(name, seed=0, pause_s=0.7) as (chat, network, of):
         await trio.sleep(5)
         await chat.talk_oddly()
         received_before = len(of(Received))
         await trio.sleep(10)
-        assert of(Detached) == []
+        # After a message beyond its limit, canary reconnects.
+        assert all(end.bug and "too large for canary" in end.reason for end in of(Detached))
+        assert of(Alarm | Refused) == []
+        assert {settled.verdict for settled in of(Settled)} <= {Verdict.DELIVERED, Verdict.VOID}
         assert len(of(Received)) >= received_before + 4
         await play_faults(chat, network)
-    assert of(Detached)
+    assert not all(end.bug for end in of(Detached))
     assert of(IncidentChanged)
