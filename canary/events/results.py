@@ -93,6 +93,8 @@ class ResultRow(Struct, frozen=True, gc=False):
     """True if chance has no part in its share: in several whole rounds, the same routes were affected."""
     is_steady: bool = False
     """In a row of `worst`: True if the failure has had about this share for its whole time."""
+    is_partial: bool = False
+    """For new sessions and reads: True if a node that has its own address is in none of its tests."""
 
     @property
     def kind(self) -> Kind | None:
@@ -154,6 +156,8 @@ class ShardResults(Struct, frozen=True, gc=False):
     """The builds whose removal has ended an earlier incident. A rollback to them would repeat it."""
     retested_nodes: tuple[str, ...] = ()
     """Once a failure of delivery is resolved: the nodes on which heartbeats have arrived since it ended."""
+    untested_nodes: tuple[str, ...] = ()
+    """The nodes that have their own addresses, and on which no test client has a session."""
 
     def shifted(self, step_s: float) -> "ShardResults":
         """Return a copy in which all times are `step_s` later."""

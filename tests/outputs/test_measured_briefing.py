@@ -412,3 +412,11 @@ def test_a_node_is_taken_out_only_while_the_latest_failed_attempts_are_all_there
     at_n3 = Scope((Rule(((("receiver.node", "n3"),),), Rate(9, 9)),), Rate(0, 18))
     row = failing(Kind.UNCONNECTABLE, 14, 27, alarm=RowAlarm.OWN, node=node)
     assert briefing(measured(Kind.UNCONNECTABLE, at_n3, row, topology=BALANCED)).advice.action is action
+
+
+def test_a_row_is_ok_only_where_tested_while_a_node_has_had_no_client():
+    row = failing(Kind.UNCONNECTABLE, 1, 1, alarm=RowAlarm.OWN, node_pairs=(("n2", "n2"),), is_partial=True)
+    results = {"untested_nodes": ("n2",)}
+    brief = briefing(measured(Kind.UNCONNECTABLE, NOWHERE, row, builds="1-1", results=results))
+    assert brief.headline.startswith("us: new connections fail")
+    assert brief.rows[1].text == "ok where tested, 20 ms"

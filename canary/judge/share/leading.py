@@ -98,7 +98,8 @@ def has_share(row: ResultRow, has_vacant_nodes: bool = False) -> bool:
     if row.tests >= SAMPLES_MIN:
         return True
     least = HEARTBEATS_MIN if row.activity in (Activity.SEND, Activity.RECEIVE) else 1
-    return row.tests >= least and not is_sample(row) and (row.share == 1 or not has_vacant_nodes)
+    is_whole_round = row.tests >= least and not is_sample(row) and not row.is_partial
+    return is_whole_round and (row.share == 1 or not has_vacant_nodes)
 
 
 def harm_of(row: ResultRow) -> RowHarm:

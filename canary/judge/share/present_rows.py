@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     UNKNOWN,
+    WAY_IN,
     Activity,
     Aspect,
     Kind,
@@ -81,7 +82,18 @@ def shard_results(reading: Reading, before: ShardResults, has_history: bool) -> 
     recent = _recent_rows(reading, before.recent, has_history, lost_at)
     worst = worst_rows(recent, [row for row in before.worst if not _has_moved_out(row, reading)])
     connected = timeline.connected_nodes(shard)
-    return ShardResults(shard, tuple(recent), worst, suspects, tuple(connected))
+    untested = sorted(_addressed_nodes(reading) - {node.name for node in connected})
+    return ShardResults(
+        shard, tuple(recent), worst, suspects, tuple(connected), untested_nodes=tuple(untested)
+    )
+
+
+def _addressed_nodes(reading: Reading) -> set[str]:
+    """Return the nodes to whose own addresses the members connect, with or without success."""
+    timeline = reading.timeline
+    if reading.shard in timeline.balanced:
+        return set()
+    return {timeline.last_node_of(one.name) for one in timeline.members(reading.shard)} - {UNKNOWN, WAY_IN}
 
 
 def _has_moved_out(row: ResultRow, reading: Reading) -> bool:
@@ -172,7 +184,8 @@ def _call_row(
         bool(results) and reading.shard in reading.timeline.balanced and results[-1].is_affected
     )
     window = Window(results, from_at, results[-1].due_at + ROUNDING_S if ends_with_failure else reading.now)
-    return replace(_row_of_clients(reading, activity, window), usual_s=usual_s)
+    is_partial = bool(_addressed_nodes(reading) - {result.receiver_node for result in results})
+    return replace(_row_of_clients(reading, activity, window), usual_s=usual_s, is_partial=is_partial)
 
 
 def _slow_if_above(result: Result, bound_s: float) -> Result:

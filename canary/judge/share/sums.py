@@ -64,6 +64,7 @@ def _sum(rows: Sequence[ResultRow]) -> ResultRow:
         slow=sum(row.slow for row in alike),
         node=_node_of_all(same_state),
         is_exact=all(row.is_exact for row in alike),
+        is_partial=any(row.is_partial for row in alike),
         is_steady=all(row.is_steady for row in same_state),
         node_pairs=tuple(sorted(node_pairs))[:NODE_PAIRS_MAX],
         send_share=send_shares[0] if send_shares else None,
@@ -99,11 +100,13 @@ def _of_one_shard(of_agents: Sequence[ShardResults]) -> ShardResults:
     lost: dict[str, LostNode] = {}
     faulty_builds = set[str]()
     retested_nodes = set[str]()
+    untested_nodes = set[str]()
     for results in of_agents:
         connected.update({node.name: node for node in results.connected_nodes})
         lost.update({node.name: node for node in results.lost_nodes})
         faulty_builds.update(results.faulty_builds)
         retested_nodes.update(results.retested_nodes)
+        untested_nodes.update(results.untested_nodes)
     return ShardResults(
         shard=of_agents[0].shard,
         recent=summed(results.recent for results in of_agents),
@@ -112,4 +115,5 @@ def _of_one_shard(of_agents: Sequence[ShardResults]) -> ShardResults:
         connected_nodes=tuple(connected[name] for name in sorted(connected)),
         faulty_builds=tuple(sorted(faulty_builds)),
         retested_nodes=tuple(sorted(retested_nodes)),
+        untested_nodes=tuple(sorted(untested_nodes - connected.keys())),
     )

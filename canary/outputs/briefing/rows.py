@@ -106,8 +106,9 @@ def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
 
 def _has_untested_nodes(incident: Incident) -> bool:
     """Return True if a known node has no test client, so that a row without failures shows nothing there."""
-    lost = (node for results in incident.measured for node in results.lost_nodes)
-    return bool(incident.vacant_nodes.missed or incident.down_nodes or incident.unreached_nodes or any(lost))
+    if any(results.lost_nodes or results.untested_nodes for results in incident.measured):
+        return True
+    return bool(incident.vacant_nodes.missed or incident.down_nodes or incident.unreached_nodes)
 
 
 def briefing_rows(

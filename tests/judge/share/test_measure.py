@@ -33,6 +33,7 @@ from canary.events import (
 from canary.judge.incident.first_record import blank_failure
 from canary.judge.record.history import TrialHistory
 from canary.judge.share.heartbeats import Measuring
+from canary.judge.share.leading import has_share
 from canary.judge.share.measure import ShareSources, first_share, measure
 from canary.judge.share.rounds import ROUNDS_KEPT
 from canary.judge.timeline import Timeline
@@ -44,11 +45,12 @@ LATE_S = 8.0
 class Rig:
     """A failure that begins at the time 0. Each node has a canary of the same name."""
 
-    def __init__(self, kind=Kind.UNDELIVERED, nodes=NODES, is_balanced=False):
+    def __init__(self, kind=Kind.UNDELIVERED, nodes=NODES, is_balanced=False, absent=()):
         canaries = [Canary(one, "here", "chat", "", True, node="" if is_balanced else one) for one in nodes]
         self.history, self.timeline = TrialHistory(), Timeline(canaries, 5.0, 0.0)
         for node in nodes:
-            self.timeline.observe(Attached(node, -1.0, node, "b1", node))
+            if node not in absent:
+                self.timeline.observe(Attached(node, -1.0, node, "b1", node))
         measuring = Measuring(shards_with_history={"chat"})
         self.sources = ShareSources(self.history, self.timeline, Heartbeats(1, 5, 3), 0.5, measuring)
         self.share = first_share(None)
@@ -343,3 +345,19 @@ def test_a_node_is_lost_from_the_break_of_its_session_until_another_one_opens_th
     assert rig.measure(41).failure.measured[0].lost_nodes == (LostNode("n2", 6.0, is_silent),)
     rig.timeline.observe(Attached("n2", 50.0, "n2", "b1", "third"))
     assert rig.measure(51).failure.measured[0].lost_nodes == ()
+
+
+@pytest.mark.parametrize(("tried", "is_known"), [(1, False), (2, False), (3, True)])
+def test_calls_give_a_share_only_once_each_node_has_had_one(tried, is_known):
+    rig = Rig(Kind.UNCONNECTABLE)
+    for node in NODES[:tried]:
+        rig.call(node, 1, "connection closed" if node == "n1" else "", Aspect.CONNECT)
+    row = rig.measure(2).row(Activity.CONNECT)
+    assert (row.failed, row.tests, has_share(row)) == (1, tried, is_known)
+
+
+def test_a_node_is_untested_until_its_first_session():
+    rig = Rig(absent=["n2"])
+    assert rig.measure(1).failure.measured[0].untested_nodes == ("n2",)
+    rig.timeline.observe(Attached("n2", 2.0, "n2", "b1", "first"))
+    assert rig.measure(3).failure.measured[0].untested_nodes == ()
