@@ -188,6 +188,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """Why it is in its phase, or why it has ended. Empty in old records, and for accounts and tickets."""
     session_age_s: float | None = None
     """The age at which its sessions break, if they do so at one age."""
+    cleared_nodes: tuple[str, ...] = ()
+    """With `users`: the nodes whose test client's account has worked in a second session since the onset."""
 
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:

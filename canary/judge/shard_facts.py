@@ -1,7 +1,7 @@
 """Adds to a failure of the heartbeats what the diagnosis does not have about its shards.
 
 That is their topology, the number of open sessions, the nodes that have no canary or have left the shard,
-and whether the failure makes only a ticket.
+those whose test account works elsewhere, and whether the failure makes only a ticket.
 """
 
 from collections.abc import Iterable, Mapping
@@ -9,13 +9,13 @@ from collections.abc import Iterable, Mapping
 from msgspec.structs import replace
 
 from canary.config import Config
-from canary.events import Canary, CanaryName, FailureRecord, Kind, NodesReached, Rate, Topology
+from canary.events import Canary, CanaryName, FailureRecord, Kind, NodesReached, Rate, Topology, Visited
 from canary.judge.listed import ListedNodes
 from canary.judge.timeline import Timeline
 
 
 class ShardFacts:
-    """Pass each `NodesReached` to `observe`, and each failure through `added_to`.
+    """Pass each `NodesReached` to `observe`, each visit to `note_visit`, and each failure through `added_to`.
 
     `canaries` are those of this agent. `shard_of` also has the senders of other agents.
     """
@@ -34,9 +34,15 @@ class ShardFacts:
         self._slow_pages = config.detection.slow_pages
         self._reached: dict[str, NodesReached] = {}
         """The latest event of each shard."""
+        self._visits: dict[CanaryName, Visited] = {}
+        """The latest visit of each canary's own account that has had a result."""
 
     def observe(self, fact: NodesReached) -> None:
         self._reached[fact.shard] = fact
+
+    def note_visit(self, visit: Visited) -> None:
+        if visit.user in self._shard_of and visit.is_judged:
+            self._visits[visit.user] = visit
 
     def added_to(self, failure: FailureRecord, timeline: Timeline) -> FailureRecord:
         topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
@@ -52,8 +58,17 @@ class ShardFacts:
             sessions=len(connected),
             limit_code=next((nodes.limit_code for nodes in reached if nodes.limit_code), None),
             vacant_nodes=Rate(sum(nodes.vacant for nodes in reached), sum(nodes.known for nodes in reached)),
+            cleared_nodes=self._cleared_nodes(canaries, failure.onset_wall, timeline),
             by_shard=tuple(self.added_to(part, timeline) for part in failure.by_shard),
         )
+
+    def _cleared_nodes(
+        self, canaries: Iterable[CanaryName], onset_wall: float, timeline: Timeline
+    ) -> tuple[str, ...]:
+        onset_at = onset_wall - timeline.wall_offset_s
+        visits = (self._visits[name] for name in canaries if name in self._visits)
+        cleared = (visit.user for visit in visits if visit.began_at >= onset_at and not visit.has_failed)
+        return tuple(sorted({timeline.last_node_of(name) for name in cleared if name in timeline.canaries}))
 
     def _is_of_slow_reads(self, failure: FailureRecord) -> bool:
         """Return True if only reads fail, and these do succeed within the deadline.

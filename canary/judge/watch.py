@@ -64,6 +64,7 @@ from canary.events import (
     Stalled,
     Tier,
     Tried,
+    Visited,
     Withdrawn,
 )
 from canary.events.fleet_memory import FleetMemory, Trail
@@ -326,6 +327,8 @@ class Watch:
         if isinstance(fact, NodesReached):
             self._too_few.observe(fact)
             self._shard_facts.observe(fact)
+        elif isinstance(fact, Visited):
+            self._shard_facts.note_visit(fact)
         elif isinstance(fact, NodesListed):
             self._listed.observe(fact)
             self._joiner.paths.observe_listed(fact)

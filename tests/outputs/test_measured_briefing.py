@@ -6,9 +6,11 @@ from msgspec.structs import replace
 from canary.config.document import DEFAULT_REGION
 from canary.events import (
     Activity,
+    Basis,
     CommonNode,
     ConnectedNode,
     Deploy,
+    Doubt,
     Episode,
     ErrorClass,
     ErrorCode,
@@ -16,6 +18,7 @@ from canary.events import (
     Incident,
     Kind,
     LostNode,
+    Method,
     Outage,
     PathEvidence,
     PathFinding,
@@ -30,6 +33,7 @@ from canary.events import (
     Topology,
     Unobserved,
 )
+from canary.judge.place.incident_place import incident_place
 from canary.judge.place.suspects import ENDS
 from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import briefing
@@ -420,3 +424,32 @@ def test_a_row_is_ok_only_where_tested_while_a_node_has_had_no_client():
     brief = briefing(measured(Kind.UNCONNECTABLE, NOWHERE, row, builds="1-1", results=results))
     assert brief.headline.startswith("us: new connections fail")
     assert brief.rows[1].text == "ok where tested, 20 ms"
+
+
+def deaf_n2(*rows: ResultRow, odds=1e6, **changes) -> Incident:
+    basis = Basis(Method.RATES, Rate(30, 30), Rate(0, 60), odds, Doubt.ONE_ACCOUNT)
+    rule = Rule(((("receiver.node", "n2"),),), Rate(30, 30), receiver_nodes=("n2",), basis=basis)
+    missing = failing(Kind.UNDELIVERED, 30, 90, alarm=RowAlarm.OWN)
+    return measured(Kind.UNDELIVERED, Scope((rule,), Rate(0, 60)), missing, *rows, **changes)
+
+
+def reads_at(node: str, code: ErrorCode, alarm=RowAlarm.OWN) -> ResultRow:
+    return failing(Kind.UNREADABLE, 1, 3, code, alarm, node_pairs=((node, node),))
+
+
+@pytest.mark.parametrize(
+    ("failure", "doubt"),
+    [
+        (deaf_n2(), Doubt.ONE_ACCOUNT),
+        (deaf_n2(reads_at("n2", ErrorCode(ErrorClass.HTTP_STATUS, 403))), Doubt.ONE_ACCOUNT),
+        (deaf_n2(reads_at("n2", BAD_GATEWAY, RowAlarm.NONE)), Doubt.ONE_ACCOUNT),
+        (deaf_n2(reads_at("n1", BAD_GATEWAY)), Doubt.ONE_ACCOUNT),
+        (deaf_n2(cleared_nodes=("n1",)), Doubt.ONE_ACCOUNT),
+        (deaf_n2(reads_at("n2", BAD_GATEWAY), odds=9.0), Doubt.CHANCE),
+        (deaf_n2(reads_at("n2", BAD_GATEWAY)), None),
+        (deaf_n2(cleared_nodes=("n2",)), None),
+    ],
+)
+def test_a_deaf_node_is_taken_out_once_its_account_cannot_explain_it(failure, doubt):
+    assert incident_place(failure).doubt is doubt
+    assert (briefing(failure).advice.action is Remedy.TAKE_OUT) is (doubt is None)

@@ -87,6 +87,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "sessions": lambda records: sum(record.sessions for record in records.present),
     "limit_code": lambda records: next((one.limit_code for one in records.present if one.limit_code), None),
     "vacant_nodes": lambda records: _fewest_vacant(records.present),
+    "cleared_nodes": lambda records: _union(record.cleared_nodes for record in records.present),
     "scope": lambda records: _scope([record.scope for record in records.alike]),
     "pattern": lambda records: _first_pattern(records.alike),
     "routes": lambda records: _union(record.routes for record in records.alike),

@@ -10,6 +10,7 @@ failing users and the network.
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import chain
 
 from msgspec.structs import replace
 
@@ -24,8 +25,9 @@ from canary.events import (
     Kind,
     LostNode,
     ResultRow,
+    RowAlarm,
 )
-from canary.judge.place.certainty import is_refusal
+from canary.judge.place.certainty import CERTAIN_ODDS, is_refusal
 from canary.judge.place.failing_paths import FailingPaths, joined_paths
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
@@ -79,6 +81,9 @@ def _delivery_place(incident: Incident) -> Place:
         return Place(down=tuple(incident.down_nodes), is_chat_down=True)
     rows = stated_rows(incident)
     place = scope_place(incident.scope, incident.kind, incident.topology, rows, incident.pattern)
+    if place.doubt is Doubt.ONE_ACCOUNT and _is_beyond_one_account(incident, place, rows):
+        odds = (rule.basis.odds for rule in incident.scope.rules if rule.basis and rule.doubt)
+        place = replace(place, doubt=Doubt.CHANCE if min(odds) < CERTAIN_ODDS else None)
     # `down_shards` have no session at all. With such a shard, no single nodes are listed as down.
     down = () if incident.down_shards else tuple(incident.down_nodes)
     lost = _lost_nodes(incident, rows, place.nodes) if incident.topology.is_balanced else ()
@@ -95,14 +100,26 @@ def _delivery_place(incident: Incident) -> Place:
         is_way_in=False,
         refuses_logins=any(_is_refused_login(row) for row in rows),
     )
-    place = replace(place, doubt=_doubt_beside_outage(place, rows))
+    place = replace(place, doubt=_doubt_beside_outage(incident, place, rows))
     return replace(place, working=_working_nodes(incident, rows, place))
 
 
-def _doubt_beside_outage(place: Place, rows: Sequence[ResultRow]) -> Doubt | None:
+def _is_beyond_one_account(incident: Incident, place: Place, rows: Sequence[ResultRow]) -> bool:
+    """Return True if the account works elsewhere, or if calls fail at the place as no account makes them.
+
+    That several activities fail is not enough, because a banned account is refused in all of them.
+    """
+    if set(place.nodes) & set(incident.cleared_nodes):
+        return True
+    at_place = (row for row in rows if row.node_pairs and {*chain(*row.node_pairs)} <= {*place.nodes})
+    return any(row.alarm is RowAlarm.OWN and row.code and not is_refusal(row.code) for row in at_place)
+
+
+def _doubt_beside_outage(incident: Incident, place: Place, rows: Sequence[ResultRow]) -> Doubt | None:
     """Return the doubt about a place with an outage. A node only seems down if it refuses one account."""
+    may_be_up = set(place.down) - set(incident.cleared_nodes)
     for row in rows:
-        if place.down and row.kind is Kind.DETACHED and row.failed == 1 and is_refusal(row.code):
+        if may_be_up and row.kind is Kind.DETACHED and row.failed == 1 and is_refusal(row.code):
             return Doubt.ONE_ACCOUNT
     return place.doubt if place.paths else None
 
