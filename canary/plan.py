@@ -344,6 +344,10 @@ def _sent_from(shard: Shard, regions: Sequence[str]) -> Shard:
     return replace(shard, region=regions[0], send_from=tuple(regions) if len(regions) > 1 else ())
 
 
+SHAPE_CYCLES = {"channel": 5, "size": 7}
+"""After so many heartbeats, `shape_of` repeats a sender's sizes, and its use of two channels."""
+
+
 def shape_of(canary: CanaryName, seq: int, channels: Sequence[str]) -> Shape:
     """Choose the channel, size and character set of a heartbeat from its sender and sequence number.
 

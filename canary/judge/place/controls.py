@@ -26,11 +26,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
+from canary.events import ASPECTS, UNKNOWN, Conjunction, HeartbeatId, Kind, Labels, Literal, Rate, Scope
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import PROPERTIES, Cells, matches, outside, rated
 from canary.judge.record.rates import NEARLY_ALL, contrast
 from canary.judge.record.trial_record import TrialRecord
+from canary.plan import SHAPE_CYCLES
 
 END_ATTRIBUTES = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
 """The attributes about the canaries and the nodes at the two ends of a route."""
@@ -68,6 +69,9 @@ class _HeartbeatResult(NamedTuple):
     due_at: float
     share: float
     """The share of its receivers at which it has failed."""
+    sender: str
+    seq: int | None
+    """None if the trial is not of a heartbeat."""
 
 
 _Results = Sequence[_HeartbeatResult]
@@ -194,6 +198,8 @@ def _is_literal_shown(
     if was_shown and not _fails_too(rest, inside):
         return True
 
+    if attribute in SHAPE_CYCLES and _may_be_periodic(inside, rest, SHAPE_CYCLES[attribute]):
+        return False
     controls = _controls(inside, rest)
     return _have_worked(controls, inside, attribute) and _is_beyond_chance(inside, rest, controls, attribute)
 
@@ -201,13 +207,33 @@ def _is_literal_shown(
 def _results(kind: Kind, trials: Iterable[TrialRecord], labels: Set[Labels]) -> list[_HeartbeatResult]:
     """Return the result of each heartbeat or other trial with these labels, oldest first."""
     by_heartbeat = defaultdict[tuple[float, str], list[bool]](list)
+    ids: dict[tuple[float, str], HeartbeatId | None] = {}
     for trial in trials:
         if trial.labels in labels:
-            by_heartbeat[trial.due_at, trial.route.sender].append(bool(trial.shows(kind)))
+            key = trial.due_at, trial.route.sender
+            by_heartbeat[key].append(bool(trial.shows(kind)))
+            ids[key] = trial.heartbeat
     return sorted(
-        _HeartbeatResult(due_at, failed.count(True) / len(failed))
-        for (due_at, _), failed in by_heartbeat.items()
+        _HeartbeatResult(due_at, failed.count(True) / len(failed), sender, _seq_of(ids[due_at, sender]))
+        for (due_at, sender), failed in by_heartbeat.items()
     )
+
+
+def _seq_of(heartbeat: HeartbeatId | None) -> int | None:
+    last_part = (heartbeat or "").rpartition(".")[2]
+    return int(last_part) if last_part.isdecimal() else None
+
+
+def _may_be_periodic(inside: _Results, rest: _Results, cycle: int) -> bool:
+    """Return True if only a part of the place fails, and always at the same point of the cycle of shapes.
+
+    A chat that stalls every 5 s meets the same heartbeats of a cycle of five each time. These may all be in
+    one channel. The next heartbeat that works in the other channel is then always the same one too.
+    """
+    if _rate(inside).share >= NEARLY_ALL:
+        return False
+    controls = _controls(inside, [result for result in rest if not result.share])
+    return len({(one.sender, one.seq % cycle) for one in controls if one.seq is not None}) == 1
 
 
 def _fails_too(rest: _Results, inside: _Results) -> bool:
