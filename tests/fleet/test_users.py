@@ -108,6 +108,17 @@ def test_a_fault_of_a_node_pages_as_without_users(build):
 
 
 @pytest.mark.slow
+def test_a_node_is_cleared_once_its_account_has_worked_through_another():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(5)
+        simulation.network.nodes["us-east-2"].build = Build("old", deaf_after_s=4)
+        await trio.sleep(15)
+
+    incident = simulate(timeline, config=with_users(one_shard())).incidents()[-1].incident
+    assert incident.cleared_nodes == ("us-east-2",)
+
+
+@pytest.mark.slow
 @pytest.mark.long
 def test_the_agent_of_another_region_names_its_deaf_users_and_no_node():
     config = with_users(demo_config())
