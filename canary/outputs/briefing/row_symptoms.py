@@ -180,6 +180,6 @@ def _span_text(span: _Span, incident: Incident, rows: Sequence[ResultRow], shown
 
 def _past_symptom(kind: Kind, rows: Sequence[ResultRow], incident: Incident) -> str:
     # Slow and late messages raise the same alarm, and only a row shows which they were.
-    if kind is Kind.LATE and row_of_kind(rows, kind) is None:
+    if kind is Kind.LATE and all(row_kind(row) is not kind for row in rows if row.hurts):
         return "messages were slow or late"
     return rows_symptom(rows, kind, is_over=True, incident=incident)

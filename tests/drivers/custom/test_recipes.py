@@ -326,7 +326,8 @@ def test_a_faulty_node_causes_one_page_that_names_it(name, address, fault):
     incidents = incidents_of_fault(STAND_INS[name](), recipe(name, address=address), fault, seed=3)
     assert len({incident.id for incident in incidents}) == 1
     assert {incident_place(one).nodes for one in incidents if one.is_failing} == {("n2",)}
-    assert "The other tests work" in briefing([one for one in incidents if one.is_failing][-1]).text
+    if address == LISTED:  # behind one address, the place may be a split, which has no other tests
+        assert "The other tests work" in briefing([one for one in incidents if one.is_failing][-1]).text
 
 
 @CLUSTERED
