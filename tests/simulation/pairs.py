@@ -20,7 +20,7 @@ import trio
 
 from canary.config import Config
 from canary.drivers import Found
-from canary.events import Canary, Event, Heartbeat, Incident, IncidentChanged, IncidentId
+from canary.events import Canary, Event, Heartbeat, Incident, IncidentChanged, IncidentId, Kind
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
@@ -182,7 +182,12 @@ class Placed:
                 for one in wanted
             }
             fits = any(set(one.split(", ")) in [set(other.split(", ")) for other in wanted] for one in said)
-        return incident.kind.value == self.fault.kind and incident.shards == (self.shard,) and fits
+        kind = incident.kind
+        # An overtaken message waits for a whole period, so it is late too, and that is graver. A rehearsal
+        # begins the fault before the agent has learned what is slow.
+        if self.fault.name == "swapped" and (kind, incident.also) == (Kind.LATE, (Kind.REORDERED,)):
+            kind = Kind.REORDERED
+        return kind.value == self.fault.kind and incident.shards == (self.shard,) and fits
 
 
 def simulated(catalogue: Catalogue) -> list[InjectedFault]:

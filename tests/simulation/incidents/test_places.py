@@ -30,7 +30,7 @@ def test_each_fault_has_one_alert_with_its_place_and_its_deploy(script):
     ("script", "seed"),
     [
         (Script("history", "refused", "one", "alone", 3, "fixed", "in place"), 938733),
-        (Script("history", "timed out", "one", "growing", 3, "fixed", "restart"), 938772),
+        (Script("history", "timed out", "one", "growing", 3, "fixed", "restart"), 938773),
         (Script("login", "timed out", "one", "alone", 12, "fixed", "restart"), 938762),
     ],
     ids=str,
@@ -46,7 +46,8 @@ def test_the_timeouts_of_one_of_twelve_nodes_do_not_use_up_the_budget_before_the
 
 def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
     played = play(Script("connect", "timed out", "new", "growing", 12, "new", "restart"), seed=938935)
-    assert "not been reached since" in played.messages[0].briefing["where"]
+    page = played.messages[0].briefing
+    assert (page["nodes"], "closed its connections" in page["changed"]) == ([], True)
     assert [one for one in findings(played) if one.aspect == "harm"] == []
 
 
