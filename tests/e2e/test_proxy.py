@@ -55,6 +55,7 @@ def server_tls(authority: trustme.CA, *hosts: str, clients: trustme.CA | None = 
 
 
 def door_to(cluster: Cluster, tls: ssl.SSLContext) -> TlsEnd:
+    tls.set_alpn_protocols(["http/1.1"])  # the door only decrypts, and the cluster has no HTTP/2
     (node,) = cluster.nodes("one").values()
     address = urlsplit(node["url"])
     return TlsEnd(tls, address.port or 80, address.hostname or "")
