@@ -29,7 +29,7 @@ CALLS_MAX, OTHER_ERRORS_MAX = 12, 4
 
 def report_crash(error: BaseException) -> int:
     """Print why an exception has ended the command, and return the exit code."""
-    first = next(iter(innermost_errors(error)))
+    first = innermost_errors(error)[0]
     frames = [frame for frame, _ in walk_tb(first.__traceback__)]
     imported = {frame.f_globals["__name__"] for frame in frames if frame.f_code.co_name == "<module>"}
     if isinstance(first, ValueError) and any(name.startswith(READ_NUMBERS) for name in imported):

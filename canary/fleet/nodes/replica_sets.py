@@ -9,8 +9,8 @@ from canary.judge.timeline.rollouts import replica_set_of
 def build_of(pod: str, reported: str, compared: Sequence[str]) -> str:
     """Return the build at which a gate counts a pod, which has `reported` one.
 
-    That is the one of `compared` that is the pod's ReplicaSet, or the hash at the end of its name. A pod
-    without a build is otherwise told apart by its ReplicaSet.
+    That is the one of `compared` that is the pod's ReplicaSet, or the hash at the end of its name. If
+    there is none, a pod without a build counts as its ReplicaSet.
     """
     replica_set = replica_set_of(pod) if compared else ""
     if not replica_set:
