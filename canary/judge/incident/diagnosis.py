@@ -70,11 +70,11 @@ HOLD_DOUBLINGS_MAX = 5
 """Limit of these doublings: 32 times the usual time. So a shard that keeps failing and recovering pages once,
 not each time."""
 
-KEPT_S, KEPT_PERIODS = 6 * 3600.0, 500
-"""Trials, lookups and deploys are forgotten after the longer of these two times. No alarm looks back further
-for its onset."""
+KEPT_PERIODS, TRIALS_KEPT_S, DEPLOYS_KEPT_S = 500, 3600.0, 6 * 3600.0
+"""Trials and deploys are kept for these times, and at least for this many periods. An agent's memory grows
+until it first forgets trials. An alarm that takes longer locates its failure from the trials that are left."""
 
-FORGET_EVERY_S = 1800.0
+FORGET_EVERY_S = 300.0
 
 LOG_EVIDENCE_MAX = 30.0
 """Limits the logarithm of the evidence in the alarm of a separated fault. It is far above any budget."""
@@ -162,7 +162,7 @@ class Diagnosis:
         self._resolved: dict[tuple[str, Kind], _Resolution] = {}
         """The last resolution of each shard and kind of alarm."""
         self._evaluated_at = self._forget_at = -inf
-        self._kept_s = max(KEPT_S, KEPT_PERIODS * self._shared.period_s({one.shard for one in canaries}))
+        self._kept_min_s = KEPT_PERIODS * self._shared.period_s({one.shard for one in canaries})
         self._open = [self._failure_from(record, doublings=0) for record in carried]
         """The open failures, oldest first."""
         self._count_each_failure_once()
@@ -224,9 +224,9 @@ class Diagnosis:
         # The numbers of records are limited too. But rare trials, deploys and failures would take weeks to
         # reach these limits.
         self._forget_at = now + FORGET_EVERY_S
-        before_at = now - self._kept_s
+        self.timeline.forget(now - max(DEPLOYS_KEPT_S, self._kept_min_s))
+        before_at = now - max(TRIALS_KEPT_S, self._kept_min_s)
         self._history.forget(before_at)
-        self.timeline.forget(before_at)
         if not self._open:  # an open failure counts the lookups of all its heartbeats
             self._shared.lookups.forget(before_at)
 
