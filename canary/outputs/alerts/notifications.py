@@ -214,9 +214,10 @@ class Notification:
     def name(self) -> str:
         """The id of this notification.
 
-        A repetition has the same id, also after a restart, so that a receiver can ignore it.
+        A repetition has the same id, also after a restart, so that a receiver can ignore it. A page that
+        has become graver is no repetition.
         """
-        return f"{self.thread}/{self.at_wall!r}"
+        return f"{self.thread}/{self.at_wall!r}/{self.escalations}/{self.is_ticket}"
 
     @property
     def signature(self) -> str:

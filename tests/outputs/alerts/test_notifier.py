@@ -364,6 +364,21 @@ async def test_a_failed_request_is_retried_until_accepted_and_reported_once(path
     ]
 
 
+@pytest.mark.parametrize(("escalations", "ids"), [(0, 1), (1, 2)])
+async def test_a_retried_page_keeps_its_id_unless_the_incident_has_become_graver(path, escalations, ids):
+    later = replace(WIDENED, at=OPENED.at + 1, incident=replace(WIDENED.incident, escalations=escalations))
+    with Receiver(lambda number: 503) as receiver, opened(path) as journal:
+        async with telling(path, webhook(receiver)):
+            journal.append([OPENED])
+            await trio.to_thread.run_sync(receiver.wait, lambda one: one.requests)
+            journal.append([later])
+            await trio.to_thread.run_sync(
+                receiver.wait, lambda one: one.requests[-1].body != one.requests[0].body
+            )
+    assert {request.json["type"] for request in receiver.requests} == {"incident.opened"}
+    assert len({request.headers["webhook-id"] for request in receiver.requests}) == ids
+
+
 async def test_an_answer_that_breaks_off_is_no_acceptance(path):
     complaints = []
     with Receiver(lambda number: BREAK_OFF if number == 0 else 200) as receiver, opened(path) as journal:

@@ -397,6 +397,9 @@ class SharedMessages:
         if view.incident is not None and (view.seen_from or view.incident.path):
             with isolated(PART):
                 notice = with_incident(notice, view.incident, view.seen_from)
+        if last is None and stage == "opened" and notice.incident:
+            # A page keeps its time, and so its id, if the incident changes between two attempts.
+            notice = replace(notice, at_wall=notice.incident.alerted_wall or notice.at_wall)
         if last is None or last.is_over:
             return replace(due, notice=notice, stage=stage, is_refresh=False)
         with isolated(PART):
