@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterator
 from math import inf
 
-from canary.events import Activity, Kind, ResultRow, RowState
+from canary.events import Activity, FailingDelivery, Kind, ResultRow, RowState
 from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import Briefing, briefing
 from canary.outputs.briefing.figures import result_rows
@@ -49,6 +49,10 @@ def false_words(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     if leading is not None:
         yield from _false_headline(leading, incident.kind, failed)
         yield from _false_share(brief, leading)
+    elif isinstance(incident.subject, FailingDelivery) and any(
+        incident.kind in _kinds_of(row) for row in rows if row.hurts
+    ):
+        yield Falsehood("kind", "no row leads", f"a row shows {incident.kind.value}, which is the title")
 
 
 def _kinds_of(row: ResultRow | None) -> set[Kind]:
