@@ -13,8 +13,7 @@ WORDS = {
     Remedy.UNDO_ROLLOUT: "undo the rollout of {names}",
     Remedy.TAKE_OUT: "take {names} out of the load balancer, and close the connections there",
     Remedy.CLOSE_CONNECTIONS: (
-        "close the connections on {names}, or delete the pod: "
-        "it is no longer listed, but its clients are still connected"
+        "close the connections on {names}: it is no longer listed, but its clients are still connected"
     ),
     Remedy.CHECK_LOST_NODE: "check {names}, and whether the load balancer still sends clients there",
     Remedy.READ_LOGS: "read the logs of {names}",

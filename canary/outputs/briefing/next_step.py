@@ -208,12 +208,14 @@ def advice_for(findings: Findings) -> Advice | None:
 def advice_without_rollout(findings: Findings, rollout: NodeRollout) -> Advice:
     """Return the advice for the case that the new nodes are no rollout, such as after a scale-up.
 
-    It names a node only if that is the only new one. During a rollout, the tests can point to the wrong node:
-    the last old one, or the first one of a rollback, differs from all others just as a faulty one does.
+    It names a node only if that is the only new one, and is not leaving already. During a rollout, the tests
+    can point to the wrong node: the last old one, or the first one of a rollback, differs from all others
+    just as a faulty one does.
     """
     advice = advice_for(findings._replace(suspects=Suspects(), is_alert=False))
     if advice and advice.action not in _AT_NODES:
         return advice
-    if advice and len(rollout.new_nodes) == 1 and advice.names == rollout.new_nodes:
+    is_one_listed = len(rollout.new_nodes) == 1 and rollout.new_nodes[0] not in findings.unlisted
+    if advice and is_one_listed and advice.names == rollout.new_nodes:
         return advice
     return Advice(Remedy.READ_LOGS, (NEW_NODES,))

@@ -53,7 +53,9 @@ def test_an_unlisted_node_that_then_fails_pages_within_20_s(play_shard, number):
     briefings = play_shard(script).briefings()
     (node,) = briefings[-1].place.paths[0].receivers
     assert node.endswith(f"-{number + 1}")
-    assert briefings[-1].next_step.startswith(f"Next: close the connections on {node}, or delete the pod")
+    assert briefings[-1].next_step.startswith(
+        f"Next: close the connections on {node}: it is no longer listed"
+    )
     assert Remedy.TAKE_OUT not in {brief.advice.action for brief in briefings}
 
 

@@ -53,6 +53,18 @@ def test_a_bad_update_of_a_stateful_set_is_one_incident_that_names_it_and_fails_
     assert briefings[-1].phase is not Phase.FAILING
 
 
+def test_no_step_names_the_only_new_pod_if_it_is_leaving_already(api):
+    async def script(story):
+        await trio.sleep(130)
+        await update(api, story, ["chat-4"], ALONE)
+        await story.until_incident(30)
+        story.world.listed -= {address for address in story.world.listed if api.name_at(address) == "chat-4"}
+        await trio.sleep(30)
+
+    last = play_pods(api, script, nodes=4, period_s=1.0).briefings()[-1]
+    assert last.next_step.endswith("If not, read the logs of the new nodes.")
+
+
 @pytest.mark.slow
 def test_healthy_updates_of_a_stateful_set_are_silent(api):
     async def script(story):
