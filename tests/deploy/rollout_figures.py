@@ -9,6 +9,9 @@ from itertools import takewhile
 
 from tests.support.proving import Json
 
+RESOLVE_HOLD_S = 120
+"""The default of `resolve_hold`, by which RESOLVED follows RECOVERING."""
+
 
 @dataclass(frozen=True, slots=True)
 class Pod:
@@ -105,7 +108,10 @@ class Figures:
     wrong_advice: tuple[str, ...]
     """The next steps that name a healthy or deleted pod, or the healthy ReplicaSet."""
     recovering_s: float | None
-    """From the exit of the last bad pod to the RECOVERING after which no failure was reported."""
+    """From the exit of the last bad pod to the RECOVERING after which no failure was reported.
+
+    An incident has only one RECOVERING. If that came in a pause, this is the time to RESOLVED, less the hold.
+    """
 
     def misses(self, recovering_s_max: float) -> list[str]:
         """Return each way in which the report was not as it must be."""
@@ -128,7 +134,11 @@ def figures_of(messages: Sequence[Message], pods: Sequence[Pod], healthy: str, m
     if pages:
         page_s = pages[0].at - min(pod.ready_at for pod in bad)
     if calm := calm_end(messages):
-        recovering_s = calm[0].at - max(pod.exited_at for pod in bad if pod.exited_at is not None)
+        repaired_at = max(pod.exited_at for pod in bad if pod.exited_at is not None)
+        recovering_s = calm[0].at - repaired_at
+        has_paused = any(message.word == "RECOVERING" and message.at < repaired_at for message in messages)
+        if calm[0].word == "RESOLVED" and has_paused:
+            recovering_s -= RESOLVE_HOLD_S
     return Figures(
         incidents=len({message.data["subject"] for message in messages}),
         pages=len(pages),

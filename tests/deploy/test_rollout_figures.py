@@ -29,6 +29,12 @@ def test_good_alerts_miss_nothing():
     assert (figures.page_s, figures.recovering_s, figures.misses(60)) == (12, 15, [])
 
 
+@pytest.mark.parametrize(("has_paused", "recovering_s"), [(True, 45), (False, 165)])
+def test_an_end_replaces_recovering_only_if_that_was_sent_in_a_pause(has_paused, recovering_s):
+    pause = [message(150, "updated", is_recovering=True), message(205, "updated")] if has_paused else []
+    assert figures_of([PAGE, *pause, END[-1]], PODS, "chat-good", "api").recovering_s == recovering_s
+
+
 @pytest.mark.parametrize(
     ("further", "miss"),
     [
