@@ -329,6 +329,7 @@ def test_a_rollout_whose_nodes_are_being_replaced_is_not_undone_again(replica_se
     states = rollout, replace(rollout, is_being_undone=True)
     actions = [briefing(failure(EVERYWHERE, deploys=(), rollout=state)).advice.action for state in states]
     assert actions == [Remedy.UNDO_ROLLOUT, Remedy.CHECK_ROLLOUT]
+    assert ". If not, " in briefing(failure(EVERYWHERE, deploys=(), rollout=states[1])).next_step
 
 
 def refusing(code: ErrorCode, receive: RowState = RowState.OK, **changes) -> Incident:

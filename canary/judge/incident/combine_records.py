@@ -13,6 +13,8 @@ of five selections of the records:
     gravest     the present one with the gravest kind  cannot be merged, such as the kind
     alike       the present ones with that same kind   depends on the kind, such as the scope
     counting    those that know of the failed sends    is a share of deliveries over the whole time
+
+A share stands for all shards of the combined record, so it is left out if it was measured only on some.
 """
 
 from collections.abc import Callable, Iterable, Sequence, Set
@@ -69,7 +71,8 @@ class _Records:
         """The rates of other kinds cannot be added to these: they count other things, such as sessions."""
         has_failed_sends = any(record.kinds & UNACCEPTED for record in records)
         with_misses = [record for record in records if record.deliveries.missed]
-        self.counting = with_misses if has_failed_sends and with_misses else records
+        self.shards = _union(record.shards for record in records)
+        self.counting = _covering(self.shards, with_misses if has_failed_sends and with_misses else records)
         """All records, unless sends have failed. An agent that only receives may not learn of those sends.
         Its record then has no misses, and is left out because it would lower the share."""
 
@@ -82,7 +85,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "is_ticket": lambda records: all(record.is_ticket for record in records.all),
     "is_rate_limited": lambda records: all(record.is_rate_limited for record in records.alike),
     # Where
-    "shards": lambda records: _union(record.shards for record in records.all),
+    "shards": lambda records: records.shards,
     "topology": lambda records: records.gravest.topology,
     "sessions": lambda records: sum(record.sessions for record in records.present),
     "limit_code": lambda records: next((one.limit_code for one in records.present if one.limit_code), None),
@@ -103,7 +106,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "cleared_builds": lambda records: _union(record.cleared_builds for record in records.all),
     "withdrawn_builds": lambda records: _union(record.withdrawn_builds for record in records.all),
     # How much
-    "current": lambda records: _current_share(records.all),
+    "current": lambda records: _current_share(records.all, records.shards),
     "deliveries": lambda records: _share_of_whole_time(records.counting),
     "worst": lambda records: _worst_share(records.counting),
     "late_s": lambda records: max(record.late_s or 0.0 for record in records.all) or None,
@@ -199,7 +202,14 @@ def _is_later_and_graver(record: FailureRecord, first: FailureRecord) -> bool:
     return record.onset_wall > first.onset_wall + SAME_PAGE_S and record.severity > first.severity
 
 
-def _current_share(records: Sequence[FailureRecord]) -> Rate:
+def _covering(shards: Iterable[str], records: Sequence[FailureRecord]) -> Sequence[FailureRecord]:
+    """Return the records that each have all `shards`, or else those that have them together, or else none."""
+    wanted = set(shards)
+    complete = [record for record in records if wanted.issubset(record.shards)]
+    return complete or (records if wanted.issubset(_union(record.shards for record in records)) else ())
+
+
+def _current_share(records: Sequence[FailureRecord], shards: Sequence[str]) -> Rate:
     """Return the share that fails now.
 
     Some agents may not count a part of the failure. So the average is taken three times: over all agents,
@@ -211,7 +221,8 @@ def _current_share(records: Sequence[FailureRecord]) -> Rate:
     with_sends = [record for record in records if record.kinds & UNACCEPTED]
     means = []
     for selection in (records, with_sessions, with_sends):
-        means.append(_average_of_agents([record.current for record in selection]))
+        measuring = _covering(shards, [record for record in selection if record.current.total])
+        means.append(_average_of_agents([record.current for record in measuring]))
     return max(means, key=lambda rate: rate.share)
 
 
@@ -220,8 +231,8 @@ def _share_of_whole_time(records: Sequence[FailureRecord]) -> Rate:
 
     A record that began later covers only the end of the failure, and would distort the mean.
     """
-    longest = max(records, key=lambda record: record.duration_s)
-    if longest.deliveries.missed:
+    longest = max(records, key=lambda record: record.duration_s, default=None)
+    if longest and longest.deliveries.missed:
         latest_onset_wall = longest.onset_wall + max(EARLY_ONSET_S, longest.duration_s / 2)
         records = [record for record in records if record.onset_wall <= latest_onset_wall]
     return Rate.sum_of(record.deliveries for record in records)

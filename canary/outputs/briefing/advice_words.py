@@ -77,7 +77,10 @@ def advice_text(advice: Advice | None, findings: Findings) -> str:
         otherwise = _advice_words(advice_without_rollout(findings, rollout), findings)
         of_pods = f" of StatefulSet {rollout.stateful_set}" if rollout.stateful_set else ""
         return one_line(f"Next: if that was a rollout{of_pods}, undo it. If not, {otherwise}.")
-    return one_line(f"Next: {_advice_words(advice, findings)}.")
+    words = _advice_words(advice, findings)
+    if rollout and advice.action is Remedy.CHECK_ROLLOUT:
+        words += f". If not, {_advice_words(advice_without_rollout(findings, rollout), findings)}"
+    return one_line(f"Next: {words}.")
 
 
 def _advice_words(advice: Advice, findings: Findings) -> str:

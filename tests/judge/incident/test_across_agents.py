@@ -403,3 +403,13 @@ def test_a_chat_behind_one_address_is_not_down_once_an_agent_has_sessions_again(
     down = incident(kind=Kind.DETACHED, resolved_wall=None, outages=(Outage("us", (), 0, is_total=True),))
     assert combined([down, down]).down_shards
     assert not combined([down, returned]).down_shards
+
+
+def test_the_share_of_one_shard_is_not_stated_for_two():
+    shares = {"current": Rate(9, 9), "deliveries": Rate(90, 90), "worst": Rate(90, 90)}
+    of_one = incident(kind=Kind.REJECTED, resolved_wall=None, **shares)
+    of_two = replace(of_one, id="i2", shards=("us", "eu"), **dict.fromkeys(shares, Rate(9, 18)))
+    unmeasured = replace(of_two, kind=Kind.UNCONNECTABLE, **dict.fromkeys(shares, Rate(0, 0)))
+    for other, share in (of_two, Rate(9, 18)), (unmeasured, Rate(0, 0)):
+        both = combined([of_one, other])
+        assert (both.current, both.deliveries, both.worst) == (share, share, share)

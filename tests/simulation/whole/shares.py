@@ -110,7 +110,9 @@ def _rounds(
 
 def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float) -> Bounds:
     uses = evidence.between(from_at, from_at + evidence.run.options.period_s)
-    unsent = {sender_of(use.heartbeat.id) for use in uses if use.what == "send" and use.kinds}
+    failed_sends = (use for use in uses if use.what == "send" and use.kinds)
+    unsent = {sender_of(use.heartbeat.id): use.sender.node for use in failed_sends}
+    receiving = {use.receiver.user.name: use.receiver.node for use in uses if use.what == "delivery"}
     by_route = defaultdict[Route, list[Use]](list)
     for use in uses:
         if use.what == "delivery":
@@ -118,7 +120,7 @@ def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float
     receivers = [one for one in life.members_at(from_at) if shard_in_chat(one.shard) in evidence.shards]
     # Lost sessions count once the incident reports them. Until then they may be a restart.
     offline = _offline(evidence, from_at) if Kind.DETACHED in incident.kinds else set()
-    prevented = set() if _are_sends_reported_apart(evidence, incident) else unsent
+    prevented = set() if _are_sends_reported_apart(evidence, incident) else set(unsent)
     routes, by_nodes = [], defaultdict[tuple[str, str], list[Bounds]](list)
     for route in routes_between([*life.plan.canaries, *life.plan.remote_senders], receivers):
         if deliveries := by_route[route]:
@@ -130,6 +132,8 @@ def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float
             routes.append(
                 Bounds(route.sender in prevented or bool({route.sender, route.receiver} & offline), 1.0)
             )
+            if route.sender in prevented and route.receiver in receiving:
+                by_nodes[unsent[route.sender], receiving[route.receiver]].append(routes[-1])
     # Each named node behind a load balancer has the same weight, unless its clients have different results.
     chat, alike = evidence.run.options.chat, [group for group in by_nodes.values() if len(set(group)) == 1]
     if chat.access == "balancer" and chat.names_nodes and sum(map(len, alike)) == len(routes):
