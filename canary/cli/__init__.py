@@ -12,6 +12,7 @@ import sys
 import click
 
 import canary
+from canary.cli.environment import import_readers
 from canary.cli.group import LazyGroup, exit_if_output_is_lost
 from canary.memory import tune_for_command
 
@@ -93,9 +94,11 @@ def main() -> None:
     os.environ.setdefault("WEBSOCKETS_MAX_LINE_LENGTH", "102400")
     os.environ.setdefault("WEBSOCKETS_MAX_NUM_HEADERS", "1024")
     try:
+        import_readers()
         with exit_if_output_is_lost():  # of --help
             cli()
     except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - any error that gets here is a bug
-        from canary.cli.bug_report import report_crash  # here because it loads trio
+        from canary.cli.bug_report import BUG_EXIT_CODE, print_bug_report  # here because it loads trio
 
-        sys.exit(report_crash(error))
+        print_bug_report(error)
+        sys.exit(BUG_EXIT_CODE)

@@ -20,24 +20,8 @@ BUG_EXIT_CODE = 70
 Python's own code for an exception is 1, which means here that the chat or a new build fails.
 """
 
-READ_NUMBERS = ("websockets", "opentelemetry")
-"""These libraries convert environment variables to numbers while they are imported."""
-
 CALLS_MAX, OTHER_ERRORS_MAX = 12, 4
 """A report shows at most so many calls, and so many errors besides the first."""
-
-
-def report_crash(error: BaseException) -> int:
-    """Print why an exception has ended the command, and return the exit code."""
-    first = innermost_errors(error)[0]
-    frames = [frame for frame, _ in walk_tb(first.__traceback__)]
-    imported = {frame.f_globals["__name__"] for frame in frames if frame.f_code.co_name == "<module>"}
-    if isinstance(first, ValueError) and any(name.startswith(READ_NUMBERS) for name in imported):
-        remedy = "correct or unset it"
-        print(f"canary: a variable WEBSOCKETS_* or OTEL_* is no number: {first}; {remedy}", file=sys.stderr)
-        return 2
-    print_bug_report(error)
-    return BUG_EXIT_CODE
 
 
 def print_bug_report(error: BaseException) -> None:

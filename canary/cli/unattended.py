@@ -1,5 +1,6 @@
 """What lets cron start `canary run` without a shell script: the options `--env-file` and `--quiet`."""
 
+import logging
 import os
 import sys
 from collections.abc import Iterator
@@ -8,8 +9,9 @@ from io import StringIO
 from pathlib import Path
 
 import click
-from dotenv.parser import parse_stream
+from dotenv import dotenv_values
 
+from canary.cli.environment import import_readers
 from canary.loading.encoding import read_text
 
 
@@ -20,17 +22,21 @@ def load_env_file(path: Path) -> None:
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise click.BadParameter(f"{path}: {reason}", param_hint="--env-file") from None
+    import_readers()
 
 
 def _assignments(path: Path) -> Iterator[tuple[str, str]]:
-    # `dotenv_values` would skip a line that it cannot read. The parser replaces no variables.
-    for name, value, (text, number), is_invalid in parse_stream(StringIO(read_text(path))):
-        if name is not None and value is not None:
-            yield name, value
-        elif name is not None or is_invalid:
-            number += text.removesuffix(text.lstrip()).count("\n")  # it begins with the empty lines before
+    # `dotenv_values` only logs a line that it cannot read. So it gets one at a time, and must return a value.
+    logging.getLogger("dotenv").setLevel(logging.ERROR)
+    for number, line in enumerate(map(str.strip, read_text(path).split("\n")), 1):
+        if not line or line.startswith("#"):
+            continue
+        values = dotenv_values(stream=StringIO(line), interpolate=False)
+        assignments = [(name, value) for name, value in values.items() if value is not None]
+        if not assignments:
             # The line is not quoted, because it has a secret.
             raise ValueError(f"line {number} is not NAME=VALUE, NAME='VALUE' or NAME=\"VALUE\"")
+        yield from assignments
 
 
 class _HeldErrors(StringIO):

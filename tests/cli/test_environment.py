@@ -30,4 +30,12 @@ def test_a_variable_that_a_library_cannot_read_is_one_error(tmp_path, variable, 
     (line,) = done.stderr.splitlines()
     assert done.returncode == 2
     assert "16k" in line
+    assert variable in line
     assert line.endswith("correct or unset it")
+
+
+def test_such_a_variable_in_the_env_file_is_the_same_error(tmp_path):
+    (tmp_path / "secrets").write_text("WEBSOCKETS_MAX_LOG_SIZE=16k\n")
+    command = [sys.executable, "-m", "canary", "run", "--env-file", "secrets"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.startswith("canary: WEBSOCKETS_MAX_LOG_SIZE: ")) == (2, True)

@@ -19,11 +19,12 @@ def test_values_are_literal_unless_they_are_quoted(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("line", ["sesame", "KEY: sesame", "KEY='sesame", "KEY='open' sesame"])
-def test_a_wrong_line_is_named_and_not_quoted(tmp_path, line):
-    (tmp_path / "secrets").write_text(f"\n{line}\n")
+def test_a_wrong_line_is_named_and_not_quoted(tmp_path, caplog, line):
+    (tmp_path / "secrets").write_text(f"\n{line}\nNEXT='a'\n")
     with pytest.raises(click.BadParameter, match="line 2") as raised:
         load_env_file(tmp_path / "secrets")
     assert "sesame" not in str(raised.value)
+    assert caplog.records == []
 
 
 @pytest.mark.parametrize(("code", "shown"), [(0, ("", "")), (3, ("log\n", "result\n"))])
