@@ -10,11 +10,13 @@ import yaml
 from canary import config
 from canary.drivers.plugins import Drivers
 from canary.events import Change, IncidentChanged, ProbeFact, Sent
+from canary.outputs.alerts.receivers import RECEIVERS
 from canary.outputs.log.lines import json_line
 from tests.outputs.records import alarm, heartbeat, incident, settled
 from tools import python_interface
 from tools.reference import FILES, chart, keys, schemas
 from tools.reference.drivers import FIXED
+from tools.reference.needs import FIRST, NEEDS
 from tools.reference.text import MADE, ROOT, prose, table
 
 
@@ -37,24 +39,45 @@ def test_every_page_that_is_marked_as_generated_has_a_generator():
 def test_every_key_that_the_shipped_configuration_has_is_in_the_reference():
     page = keys.configuration()
     shipped = config.keys((ROOT / "regions.toml").read_text(), Drivers())
-    ends = {path.rpartition(".")[2] for path, key in shipped.items() if key.words != "a table"}
+    ends = {path.rpartition(".")[2] for path, key in shipped.items() if "a table" not in key.words}
     assert ends - {"singapore", "us-east"} <= {
-        cell.strip("| `").rpartition(".")[2]
+        key.rpartition(".")[2]
         for line in page.splitlines()
         if line.startswith("| `")
-        for cell in [line.split(" | ")[0]]
+        for key in re.findall("`(.*?)`", line.split(" | ")[0])
     }
 
 
 def test_a_key_without_a_sample_configuration_is_an_error():
-    samples = [sample.replace("runbook", "# runbook") for sample in keys.SAMPLES]
+    samples = tuple(sample.replace("runbook", "# runbook") for sample in keys.SAMPLES)
     with pytest.raises(SystemExit, match=r"Alerts\.runbook"):
-        keys._keys(samples)
+        keys.found_keys(samples)
 
 
 def test_a_key_without_a_description_is_an_error():
     with pytest.raises(SystemExit, match=r"shards\.NAME\.new"):
-        keys._meaning("shards.NAME.new")
+        keys.meaning("shards.NAME.new")
+
+
+def test_a_key_that_does_not_say_when_it_is_needed_is_an_error():
+    with pytest.raises(SystemExit, match=r"shards\.NAME\.new"):
+        keys._need("shards.NAME.new")
+
+
+def test_the_reference_begins_with_twenty_keys_and_no_need_is_of_an_unknown_key():
+    first = keys.configuration().split("\n## ")[1]
+    assert first.startswith("The twenty keys")
+    assert first.count("\n| [") == 20
+    own = [
+        f"alerts.{name}.{key}"
+        for kind in RECEIVERS
+        for key in RECEIVERS[kind].keys
+        for name in (kind, "NAME")
+    ]
+    for name, driver in FIXED.items():
+        own += [f"shards.{name}.{option.name}" for option in driver.options]
+        own += [f"shards.{name}.{key}_env" for key in driver.secrets]
+    assert {*FIRST, *NEEDS} <= {*keys.found_keys(keys.SAMPLES), *own}
 
 
 def test_the_keys_of_a_driver_are_only_in_its_own_table():

@@ -30,6 +30,7 @@ from canary.config.records import Traces
 from canary.config.table import WEB, clean_url, url_problem
 from canary.drivers.net.tls import warn_once
 from canary.drivers.plugins import Drivers
+from canary.loading.config_file import SCHEMA_FILE
 from canary.loading.encoding import decode, file_reader, read_text
 from canary.outputs.otlp.settings import protocol_at
 from canary.usage import Periods
@@ -325,7 +326,10 @@ MORE_LOOKUPS = """
 # One in so many heartbeats is looked up in the history.
 audit_each = 3"""
 
+# Tombi needs the empty line after the directive. A path into the package would fit only one machine.
 HEAD = """\
+#:schema ./{schema}
+
 # Made by `canary init`. `canary config` checks this file. docs/reference/configuration.md lists every key.
 
 fleet = "canary"
@@ -367,9 +371,8 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
     senders = driver.default_canaries if single else len(nodes)
     period_s = round(periods.heartbeat_s) if periods else _period_s(driver, senders)
     audit = MORE_LOOKUPS if driver.initial_period_s > 1 else ""
-    lines = [
-        HEAD.format(period_s=period_s, audit=audit, region=REGION, shard=SHARD, driver=_quoted(chat.driver))
-    ]
+    names = {"schema": SCHEMA_FILE.name, "region": REGION, "shard": SHARD, "driver": _quoted(chat.driver)}
+    lines = [HEAD.format(period_s=period_s, audit=audit, **names)]
     if single:
         lines.append(f"url = {_quoted(chat.urls[0])}")
     drafted = _drafted_keys(chat, driver)

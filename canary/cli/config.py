@@ -24,6 +24,7 @@ from canary.recipes import RECIPES
     is_flag=True,
     help="Print an example configuration with two regions and two shards, then exit.",
 )
+@click.option("--schema", is_flag=True, help="Print the JSON Schema of the configuration, then exit.")
 @click.option(
     "--recipe",
     type=click.Choice(list(RECIPES)),

@@ -5,6 +5,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from canary.capabilities import Capabilities
+from canary.config.forms import TEXT_OR_TEXTS
 from canary.config.headers import HEADER
 from canary.config.proxies import FROM_ENVIRONMENT, parse_proxy, split_proxies
 from canary.config.records import NodeFrom, Secret, Shard
@@ -56,7 +57,7 @@ def read_source_addresses(table: Table) -> tuple[str, ...]:
 
 
 def read_ip_version(table: Table) -> int:
-    table.note("ip_version", "4 or 6", 0)
+    table.note("ip_version", "4 or 6", 0, {"enum": [4, 6, "4", "6"]})
     table.known.add("ip_version")
     version = str(table.values.get("ip_version", ""))  # a variable gives a text
     if version in ("4", "6"):
@@ -71,6 +72,7 @@ def read_proxy(table: Table) -> Secret | None:
     if table.any_of("proxy_env", "proxy_file"):
         return table.secret("proxy", _valid_proxies)
     words = "the URL of a proxy, a list of such URLs, or `env`"
+    table.note("proxy", words, "", TEXT_OR_TEXTS)
     if isinstance(table.values.get("proxy"), list):
         urls = table.texts("proxy", (), words)
         if not urls or not all("://" in url for url in urls):

@@ -459,6 +459,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
 
 def _keep_heartbeats_s(table: "Table", driver: Capabilities) -> float | None:
     key = "keep_heartbeats"
+    table.note(key, "a duration, or false", None, {"type": ["string", "boolean"]})
     if not table.has(key):
         return KEEP_HEARTBEATS_S if driver.removes_heartbeats else None
     if str(table.values[key]).strip().lower() == "false":
@@ -531,7 +532,7 @@ def _check_way_in(table: "Table", shard: Shard) -> None:
 
 def _address_per_node(table: "Table") -> bool | str:
     key = "address_per_node"
-    table.note(key, "true, false or a host name", False)
+    table.note(key, "true, false or a host name", False, {"type": ["boolean", "string"]})
     value = table.values.get(key)
     if not isinstance(value, str) or value.strip().lower() in ("true", "false"):
         return table.flag(key, False) or table.has("kubernetes_service")
@@ -588,6 +589,7 @@ def _nodes(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     nodes = table.section("nodes", required=True)
     entries = []
     for name in nodes:
+        nodes.note(name, "a URL, or a table", None, {"type": ["string", "object"]})
         if nodes.is_table(name):
             node = nodes.section(name)
             seen = node.section("from")

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime, time
 from typing import TypeVar
 
+from canary.config.forms import TEXT_OR_TEXTS
 from canary.config.records import WEEKDAYS, RecurringMaintenance
 from canary.config.table import Table, suggestion
 from canary.config.times import begins, time_of_day, time_zone, weekdays
@@ -72,11 +73,12 @@ def recurring_maintenance(table: Table, shards: Collection[str]) -> RecurringMai
 
     `shards` are the names of all shards in the configuration.
     """
+    start_words = 'a time of day, such as "02:30"'
+    table.note("start", start_words, None)  # JSON Schema has no type for a time
+    table.note("weekdays", "a list of weekdays", WEEKDAYS, TEXT_OR_TEXTS)
     if isinstance(written := table.values.get("start"), time):  # TOML has times without quotes
         table.values["start"] = written.isoformat()
-    start = _converted(
-        table, "start", [table.text("start", words='a time of day, such as "02:30"')], time_of_day
-    )
+    start = _converted(table, "start", [table.text("start", words=start_words)], time_of_day)
     duration_s = table.duration("duration", None)
     if duration_s > RECURRING_MAX_S:
         table.problem("duration", "must be at most 7d, because no alert is sent in this time")

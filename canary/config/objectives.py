@@ -98,7 +98,7 @@ def _values(table: Table) -> tuple[float | None, float | None, float | None, flo
 
 def _share(table: Table, key: str, may_be_all: bool = False) -> float | None:
     table.known.add(key)
-    table.note(key, SHARE_WORDS, "")
+    table.note(key, SHARE_WORDS, "", {"type": ["string", "number"]})
     if not table.has(key):
         return None
     share = _parse_share(str(table.values[key]))

@@ -84,7 +84,7 @@ class ShardTiming:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeats:
-    """Settings for the test messages (heartbeats): how often they are sent, and how long they may take."""
+    """How often heartbeats are sent, and how long they may take."""
 
     # Shards can differ in `period_s`, `deadline_s` and `renew_s`. Read these three from the result of `of`.
 
@@ -119,10 +119,10 @@ class Heartbeats:
     shard_timings: tuple[ShardTiming, ...] = ()
     leave_after_s: float = 0.0
     """Behind a load balancer, canary leaves a healthy node that none of its new connections has reached for
-    this long, whichever nodes they reach. Set a long time, such as `"1d"`, to keep watching busy nodes with
-    least connections. Without this key, canary leaves once chance is ruled out; `canary config` states that
-    time and its exceptions. With `address_per_node` or `kubernetes_service`, canary leaves a healthy node
-    this long after it has left the list: by default after `renew`, and at most 3 minutes."""
+    this long, whichever nodes they reach. Without this key, canary leaves once chance is ruled out; `canary
+    config` states that time and its exceptions. With `address_per_node` or `kubernetes_service`, canary
+    leaves a healthy node this long after it has left the list: by default after `renew`, and at most 3
+    minutes."""
 
     def of(self, shard: str) -> "Heartbeats":
         """Return the settings that apply to one shard."""
@@ -151,7 +151,7 @@ class Heartbeats:
 
 @dataclass(frozen=True, slots=True)
 class Detection:
-    """The detector's settings: which losses and latencies are normal, and how rare false alarms must be."""
+    """Which losses and latencies are normal, and how rare false alarms must be."""
 
     tolerated_loss: float = 0.001
     """The share of heartbeats that may be lost without an alarm. If a healthy shard is seen to lose more, the
@@ -161,10 +161,7 @@ class Detection:
     tolerated_latency_s: float = 0.5
     """A latency below this never raises an alarm, even if it is much higher than usual."""
     page_budget_s: float = 30 * 86400.0
-    """The mean time between false pages of the whole fleet is at least this long.
-
-    This is a mathematical guarantee.
-    """
+    """The mean time between false pages of the whole fleet is at least this long."""
     suspect_budget_s: float = 3600.0
     """The mean time between false SUSPECT states is at least this long. SUSPECT does not page."""
     resolve_hold_s: float = 120.0
@@ -190,7 +187,7 @@ class Entry:
     url: str
     """The address that clients use."""
     seen_from: Mapping[str, str]
-    """The address to use from this region, if it differs from `url`."""
+    """The address to use from this region."""
     node: str = ""
     """The name of the node at this address. Empty for a load balancer."""
 
@@ -209,25 +206,23 @@ class NodeFrom(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """Settings for one deployment of your chat, such as production, which canary calls a shard."""
+    """One deployment of your chat, such as production."""
 
     name: str
     region: str
     """The region in which the shard runs. Its test clients always send heartbeats, and only they test the
     `functions`."""
     driver: Capabilities
-    """The chat protocol, or a chat with a recipe. The reference of drivers lists what each can detect."""
+    """The chat protocol, or a chat with a recipe."""
     options: Mapping[str, str]
     """Keys that only this driver has."""
     secret: Secret
-    """The credential with which test clients authenticate; its meaning depends on the driver. It cannot be
-    written in this file, only the name of an environment variable or file that contains it."""
+    """The credential with which test clients authenticate; its meaning depends on the driver."""
     channel: str
     """The test clients' own channel, as `type:id`. Their further channels have the suffixes `-2`, `-3` and so
     on."""
     entries: tuple[Entry, ...]
-    """The nodes of the shard, by name, with their addresses: at most 500. Deliveries are measured between
-    every ordered pair of nodes."""
+    """The nodes of the shard, by name, with their addresses: at most 500."""
     token_command: tuple[str, ...] = ()
     """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the
     user whose id replaces `{user}`. It is started without a shell.
@@ -250,29 +245,24 @@ class Shard:
     It is read again when it changes.
     """
     key_file: str = ""
-    """The private key of the client certificate, in PEM format and not encrypted.
-
-    Not needed if `certificate_file` contains it.
-    """
+    """The private key of the client certificate, in PEM format and not encrypted."""
     functions: tuple[Function, ...] = ()
-    """The functions to probe besides text messages and the default `login`. The page "Drivers" lists those
-    of each driver."""
+    """The functions to probe besides text messages and the default `login`."""
     secrets: Mapping[str, Secret] = field(default_factory=dict)
     """Further secrets that only this driver has."""
     channel_count: int = 2
-    """The number of channels over which the same heartbeats are spread. A chat distributes channels over
-    partitions, and a fault may affect only some. All agents of the shard must have the same number.
+    """The number of channels over which the same heartbeats are spread, since a fault may affect only some.
+    All agents of the shard must have the same number.
     """
     keep_heartbeats_s: float | None = None
     """The age at which canary deletes its heartbeats from the chat, or `false` for never. It deletes nothing
     else. The agent in the shard's `region` does that, also for `canary check` and `canary gate`. With the
-    driver `custom`, each agent deletes its own. The page "Drivers" says which drivers can delete."""
+    driver `custom`, each agent deletes its own."""
     users: int = 0
     """The number of accounts that an agent tests in turn, to find a fault that hits only some users. It
-    includes the test clients' own accounts, and adds no heartbeats. The page "Drivers" says which drivers
-    support it."""
+    includes the test clients' own accounts, and adds no heartbeats."""
     address_per_node: bool | str = False
-    """Set `true` if the host name in `url` resolves to one address for each node, as a headless Service in
+    """Whether the host name in `url` resolves to one address for each node, as a headless Service in
     Kubernetes or a service in Consul does. The test clients then spread over these addresses, and follow them
     when nodes come and go. If TLS and the header `Host` need the chat's public name, put that into `url`, and
     write the name that lists the nodes here. The port is that of `url`. The agent's machine must resolve the
@@ -282,13 +272,11 @@ class Shard:
     `canary check` is inconclusive and an agent opens a ticket. Unless it is 1, the shard is healthy only
     while messages cross between two nodes."""
     unnamed_nodes: bool = False
-    """Set `true` if neither the chat nor its load balancer can name the nodes behind `url`. The shard can
-    then be healthy although delivery between nodes is not shown. It has no effect if the nodes are listed,
-    or sessions report their names."""
+    """With `true`, the shard can be healthy although delivery between the nodes behind `url` is not shown. It
+    has no effect if the nodes are listed, or sessions report their names."""
     send_from: tuple[str, ...] = ()
     """The regions whose test clients send heartbeats. The list must include the shard's `region`. `"all"`
-    means all regions that watch the shard. Each further region sends as many heartbeats as the first. All
-    agents of the shard must have the same value."""
+    means all regions that watch the shard. All agents of the shard must have the same value."""
     node_from: NodeFrom | None = None
     """Where the answers of the chat or of its load balancer name the node, such as `header:X-Node`."""
     build_from: NodeFrom | None = None
@@ -297,8 +285,7 @@ class Shard:
     """The cookies by which a load balancer chooses the node. Each session begins without them, so that it
     can reach another node. A cookie in `node_from` need not be listed."""
     source_addresses: tuple[str, ...] = ()
-    """Addresses of the agent's machine, for a load balancer that chooses the node by the client's address.
-    Each new session of a test client connects from the next one."""
+    """Addresses of the agent's machine. Each new session of a test client connects from the next one."""
     origin: str = ""
     """The address of the users' web page. Websockets send it as `Origin`, and the HTTP calls of users follow
     the rules of CORS. For `stream`, `matrix`, `centrifugo` and `xmpp`."""
@@ -311,29 +298,25 @@ class Shard:
     """With `url` and without `canaries`: the number up to which each further node gets a canary."""
     connect_every_s: float = 0.0
     """The interval at which each region opens a short session, to test whether clients can connect and to
-    find nodes. Without this key it follows from the shard's other calls, and is at least 4 s;
-    `canary config --details` prints it."""
+    find nodes. Without this key it follows from the shard's other calls, and is at least 4 s."""
     ip_version: int = 0
-    """With `address_per_node`: 4 or 6, if the nodes have addresses of both versions and the chat listens on
-    only one."""
+    """With `address_per_node`: the IP version to use for nodes that have both."""
     kubernetes_service: str = ""
-    """The Kubernetes Service whose ready pods are the nodes, as `NAMESPACE/SERVICE`, or `SERVICE` in the
-    agent's namespace. It implies `address_per_node`, but asks the Kubernetes API in place of DNS, and calls
+    """The Kubernetes Service whose ready pods are the nodes, by default in the agent's namespace.
+    It implies `address_per_node`, but asks the Kubernetes API in place of DNS, and calls
     each node by the name of its pod. The agent must run in a pod that may list and watch EndpointSlices
     there. `url` has the name for TLS and the header `Host`, and the pods' port if the Service has several."""
     way_in: Entry | None = None
     """The address that users connect to, such as that of an ingress or load balancer, in a shard with
-    `nodes`, `address_per_node` or `kubernetes_service`. One further test client and most tests of new
-    connections use it. If they fail while the nodes work, the alert blames the way in."""
+    `nodes`, `address_per_node` or `kubernetes_service`."""
     session_down_s: float = 0.0
     """How long a test client of this shard may be without a session. If neither the shard nor `[detection]`
     sets it, it is 40s for a shard that finds its nodes in DNS, which may list a stopped node for 30 s."""
     test_login: bool = True
     """Whether an agent probes the function `login` although `functions` does not list it. It does so only
-    where repeating the login is harmless, and otherwise its status names the reason."""
+    where that is harmless."""
     allow_people: bool = False
-    """Set `true` to send heartbeats into rooms with people. Otherwise they cause a ticket, and if they would
-    be notified in a room that the agent has never used, it sends nothing on this shard."""
+    """Whether canary may send heartbeats into rooms with people."""
 
     @property
     def listed_functions(self) -> tuple[Function, ...]:
@@ -463,24 +446,20 @@ class Shard:
 
 @dataclass(frozen=True, slots=True)
 class Region:
-    """Settings for one place from which canary tests, such as a data centre.
-
-    They list the deployments of your chat (shards) that canary tests from there.
-    """
+    """One place from which canary tests, such as a data centre."""
 
     name: str
     watches: tuple[str, ...]
     """The shards to which test clients of this region connect."""
     instances: tuple[str, ...] = ()
     """Names of further agents that watch from this region beside the first one, each on a machine of its own:
-    `canary run --instance NAME`. Each has its own users and channels. The users and channels of the first
-    agent do not depend on this key.
+    `canary run --instance NAME`. Each has its own users and channels.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Traces:
-    """Settings for traces: the collector that receives them, and the web page that shows them."""
+    """The collector that receives the traces, and the web page that shows them."""
 
     endpoint: str | None = None
     """The base URL of an OTLP receiver. The default is the environment variable OTEL_EXPORTER_OTLP_ENDPOINT.
@@ -497,12 +476,12 @@ class Traces:
     """The URL that links to a trace, with the placeholder `{trace_id}`. Empty: no links."""
     short_names: bool = False
     """If true, the attribute `peer.service` has only the host or the end of a long node name, so that
-    Jaeger's rows have room for the name of the span. `canary init` writes true."""
+    Jaeger's rows have room for the name of the span."""
 
 
 @dataclass(frozen=True, slots=True)
 class Metrics:
-    """Settings for metrics: on which port Prometheus can read them, or to which collector they are sent."""
+    """The port of the live page and the metrics, and the collector to which metrics are pushed."""
 
     listen: str = ""
     """The address `host:port` on which the agent serves its live page, /metrics, /healthz and /readyz.
@@ -527,12 +506,12 @@ class Metrics:
     port_fallback: bool = False
     """If true, and another program uses the port of `listen`, the agent takes another port and prints its
     address. Otherwise it does not start. This key counts only if `listen` is a loopback address, because
-    other machines must find the agent at its port. `canary init` writes true."""
+    other machines must find the agent at its port."""
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Settings for the file of results (the journal): how long it keeps them, and how large it may be."""
+    """How long the journal keeps results, and how large it may be."""
 
     keep_s: float = 30 * 86400.0
     """How long the journal keeps single heartbeats and events. Summary statistics and incidents stay for 13
@@ -544,7 +523,7 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class OwnHealth:
-    """Settings for the agent itself: the addresses of the other agents, and tests of its own health."""
+    """The addresses of the other agents, and the tests of this agent's own health."""
 
     control: tuple[str, ...] = ()
     """URLs of reliable servers that do not depend on the shards. If nothing arrives from any shard, the agent
@@ -555,10 +534,8 @@ class OwnHealth:
     """The agent alerts about itself if its own faults keep it from testing the chat for longer than this. It
     also does so if the clock of its machine is wrong by seconds for longer than this."""
     peers: tuple[str, ...] = ()
-    """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once,
-    share maintenance and acknowledgements, and page if one of them is silent. The live page and
-    `canary status` show them all. Each agent needs `[metrics] listen`. A password belongs into `~/.netrc`, or
-    into the file that the variable `NETRC` names.
+    """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. Each agent needs
+    `[metrics] listen`. A password belongs into `~/.netrc`.
     """
 
 
@@ -570,7 +547,7 @@ in a row, as with Prometheus.
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """Settings for one service to which alerts about failures are sent, such as Slack or PagerDuty."""
+    """One service to which alerts are sent, such as Slack or PagerDuty."""
 
     name: str
     kind: str
@@ -634,7 +611,7 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class Alerts:
-    """Settings for alerts about failures: the services that receive them, and the URL of the runbook."""
+    """What applies to all alerts."""
 
     destinations: tuple[Destination, ...] = ()
     runbook: str = ""
@@ -643,14 +620,11 @@ class Alerts:
 
 @dataclass(frozen=True, slots=True)
 class RecurringMaintenance:
-    """Settings for planned work that recurs, such as a weekly update.
-
-    Canary holds back alerts about the affected shards during that work.
-    """
+    """Planned work that recurs, such as a weekly update. Canary holds back the shards' alerts during it."""
 
     name: str
     start: str
-    """The time of day at which it begins, such as `"02:30"` or `"2:30 am"`."""
+    """The time of day at which it begins. `"2:30 am"` works too."""
     duration_s: float
     """How long it lasts, at most 7 days. All windows together must leave a gap in the week."""
     time_zone: str
@@ -714,9 +688,9 @@ class Objectives:
 
 @dataclass(frozen=True, slots=True)
 class ProbeSettings:
-    """Settings for the tests of one chat function, such as `[probes.edit]` for editing.
+    """The tests of one function, such as `[probes.edit]`, on every shard.
 
-    They apply on every shard that tests this function. The manual's page "Drivers" has the defaults.
+    The page "Drivers" has the defaults.
     """
 
     name: str
@@ -745,7 +719,7 @@ class ReplyLimits:
 
 @dataclass(frozen=True, slots=True)
 class Probes:
-    """Settings that apply to the tests of all chat functions, such as edits and search."""
+    """What applies to the tests of all functions, such as edits and search."""
 
     listen: str = ""
     """The address `host:port` on which the agent receives push notifications and webhooks.
@@ -755,10 +729,7 @@ class Probes:
     url: str = ""
     """The URL at which the chat's servers reach `listen`."""
     period_s: float = 0.0
-    """The shortest period of all functions that have no `period` of their own here.
-
-    A longer one saves calls, and delays the page.
-    """
+    """The shortest period of all functions that have no `period` of their own here."""
     tables: tuple[ProbeSettings, ...] = ()
     reply: ReplyLimits = ReplyLimits()
 

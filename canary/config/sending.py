@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from canary.config.forms import TEXT_OR_TEXTS
 from canary.config.records import Heartbeats, Region, ShardTiming
 from canary.config.table import Table, suggestion
 
@@ -12,7 +13,7 @@ ALL = "all"
 def read_send_from(table: Table, home: str, regions: Sequence[Region]) -> tuple[str, ...]:
     """Return the regions that the table of a shard names as senders. Empty without the key."""
     key, words = "send_from", f'`"{ALL}"`, or a list of regions'
-    table.note(key, words, ())
+    table.note(key, words, (), {**TEXT_OR_TEXTS, "pattern": f"^{ALL}$"})
     table.known.add(key)
     known = [region.name for region in regions]
     watching = tuple(region.name for region in regions if table.key in region.watches)

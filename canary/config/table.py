@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from canary.capabilities import Capabilities
+from canary.config import forms
 from canary.config.addresses import is_host
 from canary.config.hints import driver_suggestion, type_hint
 from canary.config.hints import suggestion as suggestion
@@ -55,6 +56,8 @@ class Key:
     """What its value must be, such as `a duration`."""
     default: Any
     """The value without the key. None if the key is required. Durations are in seconds."""
+    form: forms.Form = field(default_factory=dict, compare=False)
+    """`words` as a JSON Schema."""
 
 
 class ConfigError(UserError):
@@ -79,7 +82,7 @@ class Reader:
     """The folder to which paths in the file are relative."""
     problems: list[Problem] = field(default_factory=list)
     keys: dict[str, Key] = field(default_factory=dict)
-    """Every key that was looked for. The reference documentation is generated from them."""
+    """Every key that was looked for. The reference and the schema are generated from them."""
     written: dict[str, str] = field(default_factory=dict)
     """Text with values of environment variables -> the same text as written in the file, for messages: a
     value may be a secret.
@@ -163,13 +166,13 @@ class Table:
     def _path_of(self, key: str) -> str:
         return f"{self.path}.{key}" if self.path else key
 
-    def note(self, key: str, words: str, default: Any) -> None:
-        """Record a key for the generated reference.
+    def note(self, key: str, words: str, default: Any, form: forms.Form = forms.ANY) -> None:
+        """Record a key for the generated reference and schema.
 
         The first call for a key counts, because it has the most precise words. `words` describes the value,
         such as `a duration`. `default` is None if the key is required.
         """
-        self.reader.keys.setdefault(self._path_of(key), Key(words, default))
+        self.reader.keys.setdefault(self._path_of(key), Key(words, default, form))
 
     def has(self, key: str) -> bool:
         return key in self.values
@@ -226,7 +229,7 @@ class Table:
         return value
 
     def name(self, key: str, default: str) -> str:
-        self.note(key, "a name of a-z, 0-9 and `-`", default)
+        self.note(key, "a name of a-z, 0-9 and `-`", default, forms.TEXT)
         name = self.text(key, default)
         if self.values.get(key) and not NAME.fullmatch(name):
             self.problem(key, "a name is made of a-z, 0-9 and `-`")
@@ -288,6 +291,7 @@ class Table:
         suggest: Callable[[str, Iterable[str]], str] = suggestion,
     ) -> str:
         words = f"one of {', '.join(choices)}"
+        self.note(key, words, default, {"enum": list(choices)})
         value = self.text(key, default, words)
         if value and value not in choices:
             self.problem(key, f"must be {words}{suggest(value, choices)}")
@@ -311,7 +315,8 @@ class Table:
 
     def count(self, key: str, default: int, most: int | None = None) -> int:
         words = "a whole number" if most else "a whole number from 1 on"
-        self.note(key, f"{words} from 1 to {most}" if most else words, default)
+        form = {"type": "integer", "minimum": 1} | ({"maximum": most} if most else {})
+        self.note(key, f"{words} from 1 to {most}" if most else words, default, form)
         value = self._take(key, int, words, default)
         is_given = type(self.values.get(key)) is int  # `_take` has reported any other type
         if is_given and not 1 <= value <= (most or inf):
@@ -321,7 +326,7 @@ class Table:
 
     def flag(self, key: str, default: bool) -> bool:
         self.known.add(key)
-        self.note(key, "true or false", default)
+        self.note(key, "true or false", default, forms.FLAG)
         value = self.values.get(key, default)
         if self.is_from_variable(value):
             value = {"true": True, "false": False}.get(value.strip().lower(), value)
@@ -336,6 +341,7 @@ class Table:
 
     def share(self, key: str, default: float, least: float = 0.0, most: float = 1.0) -> float:
         words = f"a number from {least:g} to {most:g}"
+        self.note(key, words, default, {"type": "number", "minimum": least, "maximum": most})
         value = self._take(key, (int, float), words, default)
         if not least <= value <= most:
             self.problem(key, f"must be {words}")
@@ -354,7 +360,7 @@ class Table:
 
     def _seconds(self, key: str, default: float | None, no_limit: str, months_max: int = 0) -> float:
         """`no_limit` is the remedy for a value such as "forever"."""
-        self.note(key, "a duration", default)
+        self.note(key, "a duration", default, forms.QUANTITY)
         value = self.text(key, None if default is None else "", 'a duration such as "500ms", "5s" or "30d"')
         if not value:
             return default or 0.0  # the key is missing, or its problem is already recorded
@@ -371,7 +377,7 @@ class Table:
         return value_s
 
     def size(self, key: str, default: int) -> int:
-        self.note(key, "a size", default)
+        self.note(key, "a size", default, forms.QUANTITY)
         value = self.text(key, "", 'a size such as "500MB" or "2GB"')
         try:
             return size_bytes(value) if value else default
@@ -448,7 +454,7 @@ class Table:
         It is empty if the key is missing.
         A file that cannot be read is reported, and its path is still returned.
         """
-        self.note(key, "a path, as seen from this file", "")
+        self.note(key, "a path, as seen from this file", "", forms.TEXT)
         path = self.text(key, "")
         if not path:
             return ""
@@ -478,7 +484,7 @@ class Table:
             return ""
 
     def _from_environ(self, key: str) -> str:
-        self.note(key, "the name of an environment variable", None)
+        self.note(key, "the name of an environment variable", None, forms.TEXT)
         variable = self.text(key)
         if not variable:
             return ""
@@ -496,7 +502,7 @@ class Table:
         return value
 
     def _from_file(self, key: str) -> str:
-        self.note(key, "a path, as seen from this file", None)
+        self.note(key, "a path, as seen from this file", None, forms.TEXT)
         path = self.text(key)
         if not path:
             return ""
@@ -512,7 +518,7 @@ class Table:
 
     def _take(self, key: str, kind: type | tuple[type, ...], words: str, default: Any) -> Any:
         self.known.add(key)
-        self.note(key, words, default)
+        self.note(key, words, default, forms.OF_TYPE.get(kind, forms.ANY))
         if key not in self.values:
             if default is None:
                 self.problem(key, "missing")

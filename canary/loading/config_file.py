@@ -10,6 +10,9 @@ from canary.drivers.network import is_confidential
 from canary.drivers.plugins import Drivers
 from canary.loading.encoding import file_reader, read_text
 
+SCHEMA_FILE = Path(__file__).with_name("regions.schema.json")
+"""The JSON Schema of a configuration file, for editors. `make reference` generates it."""
+
 
 def load_config(
     config_path: str, read_secret: Callable[[str], str] | None = None, alerts: bool = False

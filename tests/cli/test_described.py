@@ -315,7 +315,7 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
     assert ("The chat confirms a join" in shown.text) == (topic == "room:{room}")
     assert ("\ncompression = true" in (tmp_path / "c.toml").read_text()) == (topic == "room:{room}")
     assert f'topic = "{topic}"' in (tmp_path / "c.toml").read_text()
-    assert [path.name for path in tmp_path.iterdir()] == ["c.toml"]
+    assert {path.name for path in tmp_path.iterdir()} == {"c.toml", "regions.schema.json"}
 
 
 def test_init_takes_the_origin_of_the_page():

@@ -8,10 +8,12 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+from zipfile import ZipFile
 
 import httpx
 import pytest
 
+from canary.loading.config_file import SCHEMA_FILE
 from cluster.jetstream import find_binary
 from tests.support.proving import HANG_S, ROOT, canary_running, check_said, cluster_running, wait_until
 
@@ -80,6 +82,11 @@ def test_demo_init_check_and_run_need_nothing_else(canary, empty, tmp_path):
         run(canary, "init", *urls, *login, cwd=empty)
         run(canary, "check", cwd=empty)
         watch_page(canary, ["run"], empty, "ok")
+
+
+def test_the_wheel_has_the_schema_of_the_configuration(wheel):
+    with ZipFile(wheel) as archive:
+        assert archive.read(str(SCHEMA_FILE.relative_to(ROOT))) == SCHEMA_FILE.read_bytes()
 
 
 def test_a_rehearsal_runs_from_an_empty_folder_or_names_what_is_missing(canary, empty, tmp_path):

@@ -288,7 +288,7 @@ def test_three_commands_lead_to_a_verdict(cluster, chat, tmp_path):
     assert done.code == 0, done.stderr
     assert "\n  canary check" in done.stdout
     assert done.stdout.splitlines()[-1].startswith("No alert destination is set yet")
-    assert [path.name for path in tmp_path.iterdir()] == ["regions.toml"]
+    assert {path.name for path in tmp_path.iterdir()} == {"regions.toml", "regions.schema.json"}
     shard = tomllib.loads((tmp_path / "regions.toml").read_text())["shards"]["chat"]
     assert set(shard["functions"]) == Drivers()["stream"].functions.keys() - {"webhook"}, done.stderr
     assert shard["channels"] == 24
@@ -305,7 +305,7 @@ def test_the_collector_is_written_only_if_it_accepts_traces(cluster, chat, tmp_p
     words = [*chat, "--secret-file", cluster.ready["secret_file"], "--functions", "text"]
     with Collector(lambda spans: status) as collector:
         done = invoke("init", *words, "--otlp", collector.endpoint, cwd=tmp_path)
-    written = [tomllib.loads(path.read_text())["traces"]["endpoint"] for path in tmp_path.iterdir()]
+    written = [tomllib.loads(path.read_text())["traces"]["endpoint"] for path in tmp_path.glob("*.toml")]
     assert (done.code, written) == ((0, [collector.endpoint]) if status == 200 else (2, []))
 
 

@@ -73,7 +73,7 @@ def _names() -> Iterator[str]:
         if line.startswith("## "):
             section = line.strip("#` []") + "." if "[" in line else ""
         elif line.startswith("| `"):
-            yield f"key {section}{line.split('`')[1]}"
+            yield from (f"key {section}{key}" for key in line.split(" | ")[0].split("`")[1::2])
     yield from (f"metric {prometheus_name(one)}" for one in INSTRUMENTS)
     yield from (f"attribute {name}" for name in ATTRIBUTES)
 

@@ -10,9 +10,10 @@ The manifests in `chart.MANIFESTS` need Helm, so `tests/kubernetes/test_chart.py
 from collections.abc import Callable
 
 from tools import message_tables
-from tools.reference import chart, commands, drivers, keys, metrics, python, schemas, traces
+from tools.reference import chart, commands, config_schema, drivers, keys, metrics, python, schemas, traces
 
 FILES: dict[str, Callable[[], str]] = {
+    "canary/loading/regions.schema.json": config_schema.schema,
     "deploy/helm/canary/files/dashboard.json": chart.dashboard,
     "deploy/helm/canary/files/rules.yaml": chart.rules,
     "docs/contributing/score.schema.json": schemas.score,

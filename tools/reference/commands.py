@@ -55,16 +55,19 @@ def _contexts(context: click.Context) -> Iterator[click.Context]:
 
 def _section(context: click.Context, shared: dict[str, str]) -> Iterator[str]:
     summary, *paragraphs = inspect.cleandoc(context.command.help or "").split("\n\n")
-    usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)])
+    usage = " ".join([context.command_path, *context.command.collect_usage_pieces(context)[1:]])
     options = list(_options(context))
     yield f"## {context.command_path}"
     yield f"`{usage}`: {prose(one_line(summary))}"
     own: list[Row] = [row for row in options if row not in shared.items()]
     if own:
         yield table(("option", "means"), own)
-    if names := [row[0] for row in options if row not in own]:
+    if names := [re.sub(" .*", "`", row[0]) for row in options if row not in own]:
         yield f"Shared options: {', '.join(names)}."
-    yield from (prose(one_line(text)) for text in paragraphs if text.startswith("Exit codes: "))
+    for text in map(one_line, paragraphs):
+        # The table at the top of the page explains 0 and 2.
+        if text.startswith("Exit codes: ") and re.search(r"[,;] [13] ", text):
+            yield prose(text)
 
 
 def _options(context: click.Context) -> Iterator[tuple[str, str]]:

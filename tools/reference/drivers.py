@@ -74,7 +74,7 @@ def _function_notes(driver: Capabilities) -> str:
     for name in FUNCTIONS:
         support = driver.functions.get(name)
         note = _needs_text(FUNCTIONS[name], support) if support else f"Not probed: {driver.gap(name)}."
-        if note:
+        if note and (support or name in driver.gaps):  # the table of functions shows the other gaps
             notes.setdefault(note, []).append(f"`{name}`")
     rows = [(", ".join(names), prose(note)) for note, names in notes.items()]
     return table(("function", "note"), rows)

@@ -1,6 +1,6 @@
 """The page of the configuration's keys, from its reader and its records."""
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from dataclasses import fields, is_dataclass
 from functools import cache
 from itertools import groupby
@@ -11,7 +11,8 @@ import canary.config.records
 from canary.capabilities import Capabilities
 from canary.outputs.alerts.receivers import RECEIVERS
 from tools.reference.drivers import FIXED, OPTIONS, WITH_RECIPES
-from tools.reference.text import MADE, docstrings, one_line, prose, table
+from tools.reference.needs import FIRST, NEEDS
+from tools.reference.text import MADE, Row, docstrings, one_line, prose, table
 
 CONFIGURATION = """\
 # Configuration
@@ -21,13 +22,32 @@ CONFIGURATION = """\
 Canary reads `regions.toml`, or the file in `--config`. `canary init` writes a first version.
 `canary config` checks it, and warns of valid settings that can cause a false alert or prevent a true one.
 
+## The twenty keys that most users need
+
+{first}
+
+Some drivers and destinations require a further key, which their tables mark with "always".
+
+## In an editor
+
+`canary init` also writes `regions.schema.json`, and this first line, before an empty one:
+
+```text
+#:schema ./regions.schema.json
+```
+
+With it, an editor with Taplo or Tombi completes the keys, and marks unknown ones and values of a wrong type.
+After an upgrade, or for an older file, run `canary config --schema > regions.schema.json`.
+
+## Values
+
 Write a duration as `"500ms"`, `"5s"`, `"1h30m"`, `"30d"` or `"2w"`, and a size as `"500MB"` or `"2GB"`.
 `"6M"` may mean months and is refused, as are `"1m"` to `"24m"` in `keep`. Write `"6min"` or `"180d"`.
 `NAME` is a name that you choose, of a-z, 0-9 and `-`. A key without a default is required, and an unknown key
 is an error. Without `[regions.NAME]`, one region called `here` watches all shards.
 
-Give a secret with a key that ends in `_env`, which names an environment variable, or in `_file`. Canary then
-keeps it out of its output. Other strings can refer to variables:
+A secret is not written in this file. Give it with a key that ends in `_env`, which names an environment
+variable, or in `_file`. Canary then keeps it out of its output. Other strings can refer to variables:
 
 | write | to get |
 | --- | --- |
@@ -44,12 +64,12 @@ FIRST_TABLES = ("", "shards", "heartbeat", "detection", "alerts", "regions", "ag
 
 SAMPLES = (
     """
-    [regions.name]
-    watches = ["name"]
-    instances = ["name"]
-    [shards.name]
+    [regions.NAME]
+    watches = ["NAME"]
+    instances = ["NAME"]
+    [shards.NAME]
     secret_file = "secret"
-    nodes.name = { url = "http://a", from = { name = "http://b" } }
+    nodes.NAME = { url = "http://a", from = { NAME = "http://b" } }
     public_url = "http://a"
     [agent]
     peers = ["http://a"]
@@ -62,25 +82,25 @@ SAMPLES = (
     external_url = "http://a"
     [alerts]
     runbook = "http://a/{kind}"
-    [alerts.name]
+    [alerts.NAME]
     """,
     """
     [heartbeat]
     leave_after = "1m"
-    [maintenance.name]
+    [maintenance.NAME]
     start = "00:00"
-    [objectives.name]
+    [objectives.NAME]
     """,
     """
-    [regions.name]
-    watches = ["name"]
-    [shards.name]
+    [regions.NAME]
+    watches = ["NAME"]
+    [shards.NAME]
     secret_env = "SECRET"
     url = "http://a"
-    headers.name = "a"
+    headers.NAME = "a"
     """,
     """
-    [shards.name]
+    [shards.NAME]
     secret_env = "SECRET"
     url = "http://a"
     proxy_env = "A"
@@ -90,7 +110,7 @@ SAMPLES = (
     connect_every = "5s"
     """,
     """
-    [shards.name]
+    [shards.NAME]
     secret_env = "SECRET"
     url = "http://a"
     proxy_file = "a"
@@ -98,12 +118,12 @@ SAMPLES = (
     """
     [probes]
     url = "http://a"
-    name = {period = "1s", deadline = "1s", pages = true}
+    NAME = {period = "1s", deadline = "1s", pages = true}
     reply = {}
     """,
 )
 """Configuration files from which the reader finds every key. They need only contain what is below a name that
-the user chooses, and keys that are read only if present. Every chosen name is `name`.
+the user chooses, and keys that are read only if present. Every chosen name is `NAME`.
 """
 
 FIELDS = {
@@ -123,27 +143,22 @@ WORDS = {
         "Its sessions last for ten periods if `renew` is shorter."
     ),
     "shards.NAME.deadline": "The time after which a heartbeat of this shard is `late` or missing.",
-    "shards.NAME.proxy_env": (
-        "The environment variable that contains the URL of the proxy with its user and password."
+    **dict.fromkeys(
+        ("shards.NAME.proxy_env", "shards.NAME.proxy_file"),
+        "In place of `proxy`: its URL, with user and password.",
     ),
-    "shards.NAME.proxy_file": "The file that contains the URL of the proxy with its user and password.",
-    "shards.NAME.url": (
-        "The address of the load balancer, if the nodes behind it have no addresses of their own."
-    ),
+    "shards.NAME.url": "The address of a load balancer or of a single server.",
     "shards.NAME.canaries": "With `url`: the number of test clients that each region connects to it. "
     "Without this key, each further node gets one more, up to 20.",
 }
 """The descriptions of keys without a field of their own in the records."""
 
 DEFAULTS = {
-    "shards.NAME.secret_env": "this or `secret_file`",
-    "shards.NAME.secret_file": "this or `secret_env`",
     "shards.NAME.nodes": "this or `url`",
     "shards.NAME.url": "this or `nodes`",
     "shards.NAME.nodes.NAME.from.NAME": "the `url`",
     "shards.NAME.proxy": "direct",
-    "shards.NAME.proxy_env": "in place of `proxy`",
-    "shards.NAME.proxy_file": "in place of `proxy`",
+    "shards.NAME.proxy_env": "none",
     "shards.NAME.node_from": "none",
     "shards.NAME.build_from": "the driver's",
     "shards.NAME.origin": "none",
@@ -199,28 +214,61 @@ DEFAULTS = {
 """What applies without the key, if that is not one of its values."""
 
 
-def _keys(samples: Iterable[str]) -> dict[str, canary.config.Key]:
+@cache
+def found_keys(samples: tuple[str, ...]) -> dict[str, canary.config.Key]:
     """Return the keys of the tables in `samples`, and those of every driver, by path.
 
     Raises SystemExit if one is missing.
     """
     keys: dict[str, canary.config.Key] = {}
-    shards = [f'[shards.name]\nsecret_env = "A"\nurl = "http://a"\ndriver = "{name}"' for name in FIXED]
+    shards = [f'[shards.NAME]\nsecret_env = "A"\nurl = "http://a"\ndriver = "{name}"' for name in FIXED]
     for sample in (*samples, *shards):
-        for path, key in canary.config.keys(sample, WITH_RECIPES).items():
-            keys.setdefault(".".join("NAME" if part == "name" else part for part in path.split(".")), key)
+        keys = canary.config.keys(sample, WITH_RECIPES) | keys
     _must_be_whole(keys)
     return keys
 
 
+def is_shown(path: str, key: canary.config.Key) -> bool:
+    """Return False for a table that has a heading, or rows for the keys in it."""
+    return "a table" not in key.words or path in DEFAULTS
+
+
+def is_option(path: str) -> bool:
+    """Return True for a key that a driver describes itself."""
+    return _field(path)[1] == "options"
+
+
 def configuration() -> str:
-    keys = _keys(SAMPLES)
-    shown = {path: key for path, key in keys.items() if key.words != "a table" or path in DEFAULTS}
+    shown = {path: key for path, key in found_keys(SAMPLES).items() if is_shown(path, key)}
     tables = list(dict.fromkeys([*FIRST_TABLES, *(_section(path).partition(".")[0] for path in shown)]))
     places = sorted(set(map(_section, shown)), key=lambda name: (tables.index(name.partition(".")[0]), name))
     order = sorted(shown, key=lambda path: (places.index(_section(path)), path))
     sections = [_section_text(name, list(paths), shown) for name, paths in groupby(order, _section)]
-    return CONFIGURATION.format(made=MADE, sections="\n\n".join(sections))
+    first = table(("table and key", "states"), [_first_row(path) for path in FIRST])
+    return CONFIGURATION.format(made=MADE, first=first, sections="\n\n".join(sections))
+
+
+def _first_row(path: str) -> Row:
+    anchor = _section(path).replace(".", "").lower() or "at-the-top"
+    return f"[`{path}`](#{anchor})", FIRST[path]
+
+
+def _need(path: str, variant: str = "NAME") -> str:
+    """Return when a user needs a key. `variant` is the driver or the kind of destination that has it."""
+    if need := NEEDS.get(path.replace("NAME", variant, 1)) or NEEDS.get(path):
+        return prose(need)
+    if path in FIRST:
+        return "often"
+    raise SystemExit(f"make reference: say in tools/reference/needs.py when a user needs `{path}`")
+
+
+def _with_files(keys: Mapping[str, str]) -> dict[str, str]:
+    """Return the first cell of each row, by key. `KEY_file` is in the row of its `KEY_env`."""
+    cells = {key: f"`{key}`" for key in keys}
+    for key in keys:
+        if key.endswith("_env"):
+            cells[key] += f", {cells.pop(key.removesuffix('_env') + '_file')}"
+    return cells
 
 
 def _must_be_whole(keys: dict[str, canary.config.Key]) -> None:
@@ -254,28 +302,20 @@ def _section(path: str) -> str:
 
 
 def _section_text(name: str, paths: list[str], keys: dict[str, canary.config.Key]) -> str:
-    rows = [
-        (
-            f"`{path.removeprefix(f'{name}.') if name else path}`",
-            prose(keys[path].words),
-            _default(path, keys[path]),
-            prose(_meaning(path)),
-        )
-        for path in paths
-        if _field(path)[1] != "options"
-    ]
+    own = {path.removeprefix(f"{name}."): path for path in paths if not is_option(path)}
+    rows = []
+    for key, cell in _with_files(own).items():
+        path = own[key]
+        words = "a variable, or a path" if key.endswith("_env") else keys[path].words
+        rows.append((cell, _need(path), prose(words), _default(path, keys[path]), prose(meaning(path))))
+    heads = ("key", "needed", "must be", "default", "means")
     title = f"## `[{name}]`" if name else "## At the top"
     about = _about(name) if name else ""
     below = {
         "shards.NAME": map(_driver_keys, FIXED.values()),
         "alerts.NAME": map(_receiver_keys, RECEIVERS),
     }
-    return "\n\n".join(
-        filter(
-            None,
-            [title, prose(about), table(("key", "must be", "default", "means"), rows), *below.get(name, ())],
-        )
-    )
+    return "\n\n".join(filter(None, [title, prose(about), table(heads, rows), *below.get(name, ())]))
 
 
 def _about(name: str) -> str:
@@ -285,18 +325,31 @@ def _about(name: str) -> str:
 def _receiver_keys(kind: str) -> str:
     """Return the table of the keys that `[alerts.NAME]` has with this kind."""
     receiver = RECEIVERS[kind]
-    rows = [(f"`{key}`", prose(means)) for key, means in receiver.keys.items()]
-    return f"### Keys of `{kind}`\n\n{prose(receiver.about)}\n\n{table(('key', 'means'), rows)}"
+    rows = []
+    for key, cell in _with_files(receiver.keys).items():
+        first = next(name for name, other in RECEIVERS.items() if other.keys.get(key) == receiver.keys[key])
+        means = prose(receiver.keys[key]) if first == kind else f"As for `{first}`."
+        rows.append((cell, _need(f"alerts.NAME.{key}", kind), means))
+    return f"### Keys of `{kind}`\n\n{prose(receiver.about)}\n\n{table(('key', 'needed', 'means'), rows)}"
 
 
 def _driver_keys(driver: Capabilities) -> str:
     """Return the table of the keys that `[shards.NAME]` has with this driver only."""
     rows = [
-        (f"`{option.name}`", "" if option.default is None else f'`"{option.default}"`', prose(option.means))
+        (
+            f"`{option.name}`",
+            _need(f"shards.NAME.{option.name}", driver.name),
+            {None: "", "": "none"}.get(option.default, f'`"{option.default}"`'),
+            prose(option.means),
+        )
         for option in driver.options
     ]
-    rows += [(f"`{key}_env`, `{key}_file`", "", prose(means)) for key, means in driver.secrets.items()]
-    return f"### Keys of `{driver.name}`\n\n{table(('key', 'default', 'means'), rows)}" if rows else ""
+    rows += [
+        (f"`{key}_env`, `{key}_file`", _need(f"shards.NAME.{key}_env", driver.name), "none", prose(means))
+        for key, means in driver.secrets.items()
+    ]
+    heads = ("key", "needed", "default", "means")
+    return f"### Keys of `{driver.name}`\n\n{table(heads, rows)}" if rows else ""
 
 
 @cache
@@ -329,10 +382,10 @@ def _field_name(record: Any, key: str) -> str:
     return next((name for name in (key, f"{key}_s", FIELDS.get(key, plain)) if name in hints), key)
 
 
-def _meaning(path: str) -> str:
+def meaning(path: str) -> str:
     holder, name, _ = _field(path)
-    if meaning := WORDS.get(path) or docstrings(canary.config.records)[holder.__name__].get(name):
-        return meaning
+    if means := WORDS.get(path) or docstrings(canary.config.records)[holder.__name__].get(name):
+        return means
     raise SystemExit(
         f"make reference: nothing says what `{path}` means; write a docstring below the field `{name}` of "
         f"{holder.__name__} in canary/config/records.py"
@@ -342,8 +395,6 @@ def _meaning(path: str) -> str:
 def _default(path: str, key: canary.config.Key) -> str:
     if path in DEFAULTS or key.default is None:
         return DEFAULTS.get(path, "")
-    if key.default == "name":
-        return "`NAME`"
     if key.words == "a duration":
         return f'`"{_duration(float(key.default))}"`'
     if isinstance(key.default, bool):

@@ -25,6 +25,7 @@ from canary.drivers.network import Sockets
 from canary.judge.detector.promise import promises
 from canary.judge.incident.maintenance import coming_windows
 from canary.judge.probes.delays import function_delays
+from canary.loading.config_file import SCHEMA_FILE
 from canary.outputs.console.summary import not_judged_lines
 from canary.plan import Plan, make_plan, of_shards
 from canary.recipes import RECIPES
@@ -46,13 +47,15 @@ def config(
     shards: tuple[str, ...] = (),
     with_details: bool = False,
     recipe: str | None = None,
+    schema: bool = False,
 ) -> None:
     """Run `canary config`. The arguments are its options."""
     if recipe:
         click.echo(Recipe(RECIPES[recipe]).as_description(), nl=False)
         return
-    if example:
-        click.echo((SHIPPED_FILES / "regions.toml").read_text(encoding="utf-8"), nl=False)
+    if example or schema:
+        file = SCHEMA_FILE if schema else SHIPPED_FILES / "regions.toml"
+        click.echo(file.read_text(encoding="utf-8"), nl=False)
         return
     plan = load_plan(
         config_path, regions, alter=partial(of_shards, shards=shards), alerts=True, instance=instance

@@ -46,6 +46,7 @@ from canary.drivers.node_names import observing_answers
 from canary.drivers.plugins import Drivers
 from canary.events import UNKNOWN, Attached, Canary, Event
 from canary.judge.spotcheck import Health
+from canary.loading.config_file import SCHEMA_FILE
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import Plan, make_plan, spot_check
 
@@ -126,8 +127,12 @@ def _keeps_unfinished(chat: Chat, has_findings: bool) -> bool:
 
 
 def _write_files(chat: Chat, text: str, path: Path) -> None:
-    """Write the typed secrets and the configuration, or none of them."""
+    """Write the schema, the typed secrets and the configuration, or none of them."""
     with ExitStack() as undo:
+        schema = path.with_name(SCHEMA_FILE.name)
+        if not os.path.lexists(schema):  # the configurations in a folder share it
+            _write_new(schema, SCHEMA_FILE.read_text(encoding="utf-8"), 0o666)
+            undo.callback(schema.unlink)
         for name, secret in chat.typed_secrets.items():
             _write_new(path.with_name(name), secret.reveal() + "\n", 0o600)
             undo.callback(path.with_name(name).unlink)
@@ -347,6 +352,7 @@ def _next_steps(chat: Chat, config_path: str, is_unfinished: bool = False) -> st
         lines.append(f"A secret is in {file}, which only you can read. Keep it out of version control.")
     if chat.on_call and chat.on_call.signing_key:
         lines.append(f"Your webhook can verify each alert with the key in {chat.on_call.signing_file}.")
+    lines.append(f"An editor can check the keys with {SCHEMA_FILE.name}, which is in the same folder.")
     if chat.secret_env:
         lines.append(f"Set {chat.secret_env} wherever canary runs.")
     more = "" if config_path == "regions.toml" else f" --config {shlex.quote(config_path)}"

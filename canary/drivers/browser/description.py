@@ -119,6 +119,7 @@ def _authorities(table: Table) -> tuple[str, ...]:
 
 def _login(table: Table) -> tuple[LoginStep, ...]:
     table.known.add("login")
+    table.note("login", "a list of steps", (), {"type": "array"})
     steps = table.values.get("login", [])
     if not isinstance(steps, list) or not all(isinstance(step, dict) for step in steps):
         example = '[{ fill = "#name", text = "{user}" }, { press = "Enter" }]'

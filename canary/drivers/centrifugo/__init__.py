@@ -37,14 +37,11 @@ CAPABILITIES = Capabilities(
         "with a history that clients may read.",
     ),
     options=(
-        Option("audience", "The claim `aud` of the tokens, if the server demands one.", ""),
-        Option("issuer", "The claim `iss` of the tokens, if the server demands one.", ""),
+        Option("audience", "The claim `aud` of the tokens.", ""),
+        Option("issuer", "The claim `iss` of the tokens.", ""),
         Option(
             "proxied_channel",
-            (
-                "For the function `webhook`: a channel in a namespace that uses your application's "
-                "publish proxy."
-            ),
+            ("A channel in a namespace that uses your application's publish proxy."),
             "",
         ),
         Option(
@@ -52,9 +49,7 @@ CAPABILITIES = Capabilities(
         ),
         Option("websocket_path", "Is appended to each node's address, unless that ends with it.", ENDPOINT),
     ),
-    secrets={
-        "server_key": "For the functions `member_added` and `member_removed`: the server's `http_api.key`."
-    },
+    secrets={"server_key": "The server's `http_api.key`."},
     browser_keys=("origin", "compression"),
     functions=SUPPORT,
     actions=frozenset(HANDLERS),

@@ -61,16 +61,14 @@ CAPABILITIES: Capabilities = Capabilities(
     '`login = "tokens"` it is a list of access tokens, one line `CANARY TOKEN` for each test client.',
     options=(
         Option("node_header", 'The same as `node_from = "header:NAME"`.', ""),
-        Option("admin_url", "The address of `/_synapse/admin`, if workers run that do not serve it.", ""),
+        Option("admin_url", "The address of `/_synapse/admin`.", ""),
         Option(
             "router_url",
             "The address of the proxy that routes each call to its worker. Probes use it for the calls that "
             "only one process answers: typing, receipts, media, pushers and logouts. By default `admin_url`.",
             "",
         ),
-        Option(
-            "home", "If there are several homeservers: the server name of the one that has the rooms.", ""
-        ),
+        Option("home", "The server name of the homeserver that has the rooms.", ""),
         Option(
             "rooms",
             "`pairs` if each node is a homeserver of its own: each pair of them then has its own rooms, "

@@ -31,9 +31,7 @@ CAPABILITIES = Capabilities(
     secret="The application's API secret. It is used to sign the users' tokens.",
     options=(
         Option("api_key", "The API key of the application to which the test clients belong."),
-        Option(
-            "team", "The team of the test clients and their channels, if the application is multi-tenant.", ""
-        ),
+        Option("team", "The team of the test clients and their channels.", ""),
         Option(
             "request_id_header",
             "With `origin`: `required` fails a call whose preflight does not allow `x-client-request-id`.",

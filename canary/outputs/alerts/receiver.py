@@ -164,12 +164,9 @@ def on_this_host(url: str) -> str:
 def secret_keys(key: str, what: str) -> dict[str, str]:
     """Return the reference of the two keys that name a secret.
 
-    `what` ends the sentence "The file that contains".
+    `what` ends the sentence "The variable or file that contains".
     """
-    return {
-        f"{key}_env": f"The environment variable that contains {what}.",
-        f"{key}_file": f"The file that contains {what}.",
-    }
+    return dict.fromkeys((f"{key}_env", f"{key}_file"), f"The variable or file that contains {what}.")
 
 
 def url_keys(means: str) -> dict[str, str]:

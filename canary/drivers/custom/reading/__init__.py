@@ -145,6 +145,8 @@ def _ignored_cookies(shard: Table) -> tuple[str, ...]:
 
 def _rooms(shard: Table) -> tuple[str | int, ...]:
     shard.known.add("rooms")
+    form = {"type": "array", "items": {"type": ["string", "integer"]}}
+    shard.note("rooms", "a list of names or of numbers", (), form)
     rooms = shard.values.get("rooms")
     if isinstance(rooms, list) and rooms and all(type(room) is int for room in rooms):
         return tuple(dict.fromkeys(rooms))

@@ -206,6 +206,7 @@ class StepReader:
         It may have the placeholders of this step and those in `extra`, or just those in `only`.
         """
         table.known.add(key)
+        table.note(key, "any value", "")
         value = table.values.get(key)
         if not _is_json(value):
             table.problem(key, "JSON has no dates, times, `nan` or `inf`; put such a value in quotes")
@@ -271,6 +272,7 @@ def with_answer_form(step: DescribedStep, is_paired: bool) -> DescribedStep:
 def tables_at(parent: Table, key: str) -> list[Table]:
     """Return the table or the list of tables under `key`."""
     parent.known.add(key)
+    parent.note(key, "a table or a list of tables", (), {"type": ["object", "array"]})
     value = parent.values.get(key, [])
     if not isinstance(value, list):
         return [parent.section(key)]

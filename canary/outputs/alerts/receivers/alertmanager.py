@@ -81,8 +81,8 @@ class Alertmanager(Receiver):
         "urls": (
             "In place of `url`: the addresses of all members of a cluster. Each member receives every alert."
         ),
-        **secret_keys("token", "a bearer token, or the password of `user`. Optional"),
-        "user": "The user name for basic authentication. Optional.",
+        **secret_keys("token", "a bearer token, or the password of `user`"),
+        "user": "The user name for basic authentication.",
         "labels.NAME": "A label of your own that all alerts get. It cannot replace one that canary sets.",
         "severity": 'The label `severity` of a page. Default: `"page"`.',
         "ticket_severity": 'The label `severity` of a ticket. Default: `"ticket"`.',

@@ -86,7 +86,7 @@ class Apprise(Receiver):
         **secret_keys("url", "one or more URLs of Apprise, such as `ntfys://HOST/TOPIC`"),
         **REPEAT_KEY,
         "tickets": (
-            "`false` leaves out tickets and warnings, for a service that wakes a person for every alert. "
+            "`false` leaves out tickets and warnings. "
             "Default: `false` for GoAlert, incident.io and SIGNL4, else `true`."
         ),
     }

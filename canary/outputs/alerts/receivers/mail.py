@@ -91,7 +91,7 @@ class Mail(Receiver):
             "The address from which email is sent, with or without a name: `Canary <canary@example.com>`."
         ),
         "to": "The list of addresses that get email, with or without names. Each gets a message of its own.",
-        "user": "The user name for the mail server. Optional.",
+        "user": "The user name for the mail server.",
         **secret_keys("password", "the password of `user`"),
         **REPEAT_KEY,
     }
