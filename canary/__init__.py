@@ -1,3 +1,3 @@
 """Synthetic chat clients that say within seconds when delivery fails, how, and where."""
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"

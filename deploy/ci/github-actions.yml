@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
     container:
-      image: registry.example.com/canary:0.7.0
+      image: registry.example.com/canary:0.8.0
       options: --user 1001          # the owner of the runner's work folder
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803  # v6.1.0

@@ -2,7 +2,7 @@
 # Create the variables that regions.toml names with `secret_env` as masked CI/CD variables.
 canary:
   image:
-    name: registry.example.com/canary:0.7.0
+    name: registry.example.com/canary:0.8.0
     entrypoint: [""]
   rules:
     - if: $CI_PIPELINE_SOURCE == "schedule"

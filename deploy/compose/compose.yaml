@@ -1,7 +1,7 @@
 # Canary and Jaeger. The files regions.toml, secrets, jaeger.yaml and jaeger-ui.json must be in the same folder.
 services:
   canary:
-    image: registry.example.com/canary:0.7.0
+    image: registry.example.com/canary:0.8.0
     command: [run, --journal, /var/lib/canary/canary.sqlite]
     environment:
       CANARY_CONFIG: /etc/canary/regions.toml

@@ -21,7 +21,7 @@ spec:
                 serviceAccountName: canary-gate
                 containers:
                   - name: gate
-                    image: registry.example.com/canary:0.7.0
+                    image: registry.example.com/canary:0.8.0
                     command: [canary, gate, --candidate, "{{args.candidate}}", --config, /etc/canary/regions.toml]
                     envFrom: [{ secretRef: { name: canary-gate } }]
                     volumeMounts:

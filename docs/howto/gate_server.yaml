@@ -12,7 +12,7 @@ spec:
       serviceAccountName: canary-gate
       containers:
         - name: gate
-          image: registry.example.com/canary:0.7.0
+          image: registry.example.com/canary:0.8.0
           command: [python, /opt/gate/gate_server.py, "8080", --config, /etc/canary/regions.toml]
           envFrom: [{ secretRef: { name: canary-gate } }]
           volumeMounts:

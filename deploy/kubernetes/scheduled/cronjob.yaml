@@ -41,7 +41,7 @@ spec:
                 sizeLimit: 64Mi
           containers:
             - name: canary
-              image: registry.example.com/canary:0.7.0
+              image: registry.example.com/canary:0.8.0
               terminationMessagePolicy: FallbackToLogsOnError   # `kubectl describe pod` shows why it has exited
               env:
                 - { name: CANARY_CONFIG, value: /etc/canary/regions.toml }   # also for `kubectl exec`
