@@ -298,6 +298,14 @@ def test_a_headline_has_the_times_of_the_incident_and_each_symptom_its_own():
     begin, first, last = (time_text(ONSET + after_s, 0.0) for after_s in (0, 30, 92))
     assert f"new connections failed, from {begin} for 2 min 9 s" in end.headline
     assert f"; 100% of sends failed (refused by the chat) from {first} to {last}." in end.ending
+    assert f"from {begin} to {time_text(ONSET + 129, 0.0)} or later; " in end.ending  # it is seldom tested
+
+
+@pytest.mark.parametrize(("failed", "nodes"), [(8, ("n3",)), (24, ())])
+def test_no_node_is_named_once_all_new_connections_fail(failed, nodes):
+    at_n3 = Scope((Rule(((("receiver.node", "n3"),),), Rate(9, 9)),), Rate(0, 18))
+    row = failing(Kind.UNCONNECTABLE, failed, 24, alarm=RowAlarm.OWN)
+    assert incident_place(measured(Kind.UNCONNECTABLE, at_n3, row, topology=BALANCED)).nodes == nodes
 
 
 def test_a_fault_that_turns_into_another_keeps_its_begin():

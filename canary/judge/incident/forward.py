@@ -114,7 +114,7 @@ def answer(
         outline=outline,
         share=share,
         suspects=suspects,
-        hidden=hidden_times(tests, outline, before.hidden),
+        hidden=hidden_times(tests, outline, course, before.hidden),
         escalation=before.escalation,
         located_wall=now + tests.wall_offset_s if relocates else before.located_wall,
     )

@@ -18,11 +18,14 @@ def hide_onset(stalls: Iterable[Stalled], onset_at: float) -> bool:
     return sum(stall.lasted_s for stall in before_onset) >= STALLED_S
 
 
-def hide_end(stalls: Iterable[Stalled], ended_at: float, deadline_s: float) -> bool:
-    """Return True if a failure may have gone on after its last failed test."""
+def hide_end(stalls: Iterable[Stalled], ended_at: float, known_at: float, deadline_s: float) -> bool:
+    """Return True if a failure may have gone on after its last failed test.
+
+    `known_at` is when this run of the agent learned of that test: at its start, if an earlier run made it.
+    """
     # A stall also excuses the tests that still wait for their deadline, so it hides a deadline's time before
     # its begin.
-    until_at = ended_at + deadline_s + MARGIN_S
+    until_at = max(ended_at + deadline_s, known_at) + MARGIN_S
     # These stalls have ended after the last failed test, and begun by `until_at`.
     after_end = [stall for stall in stalls if ended_at < stall.at <= until_at + stall.lasted_s]
     return sum(stall.lasted_s for stall in after_end) >= STALLED_S

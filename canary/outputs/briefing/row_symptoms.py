@@ -7,7 +7,17 @@ others. `[is|was]` has the present and the past tense.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from canary.events import Activity, ErrorCode, FailingDelivery, Incident, Kind, ResultRow, RowAlarm, RowState
+from canary.events import (
+    ASPECTS,
+    Activity,
+    ErrorCode,
+    FailingDelivery,
+    Incident,
+    Kind,
+    ResultRow,
+    RowAlarm,
+    RowState,
+)
 from canary.events.alarms import APART_S
 from canary.functions import TEXT
 from canary.judge.share.leading import has_share
@@ -16,6 +26,7 @@ from canary.judge.share.sums import has_vacant_nodes
 from canary.outputs.briefing.figures import result_rows, row_kind, row_of_kind
 from canary.outputs.briefing.functions import function_symptom
 from canary.outputs.briefing.rows import is_given_up, late_text, slow_text
+from canary.outputs.briefing.suspect_changes import SELDOM_TESTED
 from canary.outputs.briefing.wordings import ARE_SLOW, WORDINGS, code_text, in_tense, joined
 from canary.outputs.text import percent, time_text
 
@@ -167,7 +178,11 @@ def _are_apart(spans: Sequence[_Span]) -> bool:
 def _span_text(span: _Span, incident: Incident, rows: Sequence[ResultRow], shown_s: float) -> str:
     shown_s = max(shown_s, incident.duration_s)
     begin = time_text(span.begin_wall, shown_s)
-    when = f"since {begin}" if span.goes_on else f"from {begin} to {time_text(span.last_wall, shown_s)}"
+    end = time_text(span.last_wall, shown_s)
+    # Such a test may not have been repeated: it is seldom made, or the agent could not make it.
+    if ASPECTS[span.kind] in SELDOM_TESTED or incident.closed_in_doubt or incident.may_have_ended_later:
+        end += " or later"
+    when = f"since {begin}" if span.goes_on else f"from {begin} to {end}"
     if span.is_outage:
         return in_tense(f"no test client [can|could] connect {when}", not span.goes_on)
     if span.goes_on:  # its row has the figures

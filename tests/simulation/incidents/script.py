@@ -1,6 +1,7 @@
 """Draws an incident from its dimensions, causes it in the chat, and notes what is true for users.
 
-Users are spread evenly over the nodes. So the truth follows from the script, and from no test of canary.
+Users are spread evenly over the nodes that they can have reached. So the truth follows from the script, and
+from no test of canary.
 """
 
 from collections.abc import Awaitable, Callable
@@ -28,6 +29,8 @@ STAGE_S = 60.0
 """How long a fault lasts before it grows, is joined by another, or is repaired."""
 SAMPLED = ("connect", "login", "history")
 """Canary tests these seldom, and on a node that chance selects. Their first stage lasts twice as long."""
+OF_SESSIONS = ("send", "receive")
+"""These use the node of the user's session. The load balancer draws the node of the others."""
 RESTART_S = 3.0
 FIRST_SHARE = 0.3
 """What fails on each node before a fault of all nodes grows."""
@@ -192,9 +195,16 @@ class Operator:
         for fault in self.faults:
             fault.stages = [stage for stage in fault.stages if stage.from_at < now]
             if nodes := self._nodes_with(fault):
-                share = sum(node.defects[_present_activity(fault)][1] for node in nodes) / total
+                activity = _present_activity(fault)
+                empty = sum(map(_has_admitted_no_user, self._chat.nodes)) if activity in OF_SESSIONS else 0
+                share = sum(node.defects[activity][1] for node in nodes) / (total - empty)
                 names = frozenset(node.name for node in nodes)
                 fault.stages.append(Stage(now, names, share, len(nodes) == total))
+
+
+def _has_admitted_no_user(node: Node) -> bool:
+    """A node with the bad build has had its defect since its start."""
+    return node.build == BAD_BUILD and not node.defects.keys().isdisjoint(["connect", "login"])
 
 
 def _present_activity(fault: Fault) -> str:

@@ -39,6 +39,11 @@ def test_a_node_that_few_calls_reach_pages_until_its_repair(script, seed):
     assert list(findings(play(script, seed))) == []
 
 
+def test_failed_reads_end_with_the_removal_of_their_node():
+    played = play(Script("history", "refused", "one", "alone", 12, "new", "removal"), seed=1007)
+    assert [one for one in findings(played) if one.aspect in ("duration", "early")] == []
+
+
 def test_the_timeouts_of_one_of_twelve_nodes_do_not_use_up_the_budget_before_the_page():
     played = play(Script("connect", "timed out", "new", "alone", 12, "fixed", "restart"), seed=22019829)
     assert [finding for finding in findings(played) if finding.aspect == "missed"] == []

@@ -278,7 +278,7 @@ class HiddenTimes(NamedTuple):
     may_have_ended_later: bool
 
 
-def hidden_times(tests: FailureTests, outline: Outline, before: HiddenTimes) -> HiddenTimes:
+def hidden_times(tests: FailureTests, outline: Outline, course: Course, before: HiddenTimes) -> HiddenTimes:
     """Return both marks. They stay, because old stalls are forgotten. A relapse clears that of the end."""
     stalls, offset_s = tests.shared.history.stalls, tests.wall_offset_s
     may_be_older = (
@@ -289,5 +289,5 @@ def hidden_times(tests: FailureTests, outline: Outline, before: HiddenTimes) -> 
     if outline.ended_wall is None:
         return HiddenTimes(may_be_older, False)
     deadline_s = tests.shared.heartbeats.slowest(outline.shards).deadline_s
-    is_end_hidden = hide_end(stalls, outline.ended_wall - offset_s, deadline_s)
+    is_end_hidden = hide_end(stalls, outline.ended_wall - offset_s, course.known_at or -inf, deadline_s)
     return HiddenTimes(may_be_older, before.may_have_ended_later or is_end_hidden)

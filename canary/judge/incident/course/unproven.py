@@ -15,14 +15,14 @@ Incidents are *beside* each other if they have a shard in common.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from math import inf
 from statistics import median_low
 from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import ASPECTS, UNKNOWN, Aspect, Kind, Live, Route
+from canary.events import ASPECTS, UNKNOWN, Aspect, Kind, Live, Route, Tried
 from canary.judge.incident.course.witnesses import Witnessed
 from canary.judge.incident.symptoms.count import Symptoms, last_failure_at
 from canary.judge.incident.symptoms.outages import Outages
@@ -31,6 +31,7 @@ from canary.judge.incident.symptoms.tally import NOUNS, OVERTAKEN_S
 from canary.judge.incident.symptoms.tests import FailureTests
 from canary.judge.ledger.calls import CALL_RULES, GAP_MAX_S
 from canary.judge.ledger.equal_ages import AGE_ERROR, AGE_ERROR_S
+from canary.judge.ledger.reached import is_no_chance
 from canary.judge.place.scope import conditions
 from canary.judge.place.suspects import scope_nodes
 from canary.judge.record.outline import Outline
@@ -157,16 +158,27 @@ def _failed_last_calls(tests: FailureTests, stated: Outline, neighbours: Neighbo
     }
     for shard in tests.shards:
         connected_nodes = {session.node for session in timeline.open_sessions(shard)}
-        blamed_nodes = connected_nodes.intersection(scope_nodes(stated.scope))
         for aspect, rule in CALL_RULES.items():
             last = tests.shared.last_call(shard, aspect)
             if last and last.error and last.at >= from_at and rule.kind not in reported:
                 yield f"the last of the {NOUNS[aspect]} on {shard} has failed"
             elif rule.kind in stated.kinds and shard in timeline.balanced:
-                # The later successes were all at other nodes.
-                last_errors = {call.node: call.error for call in tests.shared.history.calls[shard, aspect]}
-                for node in sorted(filter(last_errors.get, blamed_nodes)):
+                failing = _failed_at_nodes(tests.shared.history.calls[shard, aspect], connected_nodes)
+                for node in sorted(failing.intersection(scope_nodes(stated.scope))):
                     yield f"the last of the {NOUNS[aspect]} at {node} has failed"
+
+
+def _failed_at_nodes(calls: Sequence[Tried], connected_nodes: Set[str]) -> set[str]:
+    """Return the nodes behind a load balancer whose last call has failed, unless they are gone.
+
+    A node is gone if it has no session, and chance would have given it one of the later calls.
+    """
+    last_calls = {call.node: (call, len(calls) - number) for number, call in enumerate(calls, 1)}
+    return {
+        node
+        for node, (call, later_calls) in last_calls.items()
+        if call.error and (node in connected_nodes or not is_no_chance(len(last_calls), later_calls))
+    }
 
 
 def _age_limit(

@@ -387,6 +387,10 @@ class Witnesses:
         self._trails = trails
         self._min_nodes = min_nodes
         self._proofs: dict[tuple[AlarmTally, str], Proof] = {}
+        self._last_reads: dict[CanaryName, Tried] = {}
+        self._spreading_reads = set[str]()
+        """The shards that have given two reads of one session to different nodes. Their reads have no
+        witness either: each is a search by itself, and `unproven.py` demands one at the node that failed."""
 
     def note(self, change: TrialChange) -> None:
         for (tally, _), proof in self._proofs.items():
@@ -396,6 +400,12 @@ class Witnesses:
         if call.aspect is Aspect.CONNECT and call.error and not call.excused:
             for proof in self._proofs.values():
                 proof.note_failed_attempt(call.canary, call.at)
+        elif call.aspect is Aspect.READ and call.node != UNKNOWN:
+            timeline, last = self._tests.shared.timeline, self._last_reads.get(call.canary, call)
+            self._last_reads[call.canary] = call
+            is_alike = last.oracle is call.oracle and timeline.opened_at(call.canary) < last.began_at
+            if is_alike and last.node != call.node:
+                self._spreading_reads.add(timeline.canaries[call.canary].shard)
 
     def follow(
         self, symptoms: Symptoms, course: EarlierCourse, is_rolled_back: bool, now: float
@@ -451,7 +461,8 @@ class Witnesses:
         proofs = {}
         for kind, symptom in symptoms.items():
             tally = self._tests.tallies[kind]
-            for shard in sorted(tally.shards) if kind not in WITHOUT_WITNESS else ():
+            shards = tally.shards - self._spreading_reads if kind is Kind.UNREADABLE else tally.shards
+            for shard in sorted(shards) if kind not in WITHOUT_WITNESS else ():
                 proof = self._proofs.get((tally, shard)) or self._new_proof(tally, symptom, shard)
                 proof.set_symptom(symptom)
                 proofs[tally, shard] = proof

@@ -20,6 +20,7 @@ from canary.events import (
     Labels,
     Route,
     Shape,
+    Stalled,
     Tried,
     Unobserved,
 )
@@ -167,6 +168,18 @@ def test_a_fault_that_flaps_keeps_its_first_and_its_last_failure():
     ended = clients.incident
     assert (ended.onset_wall, ended.ended_wall) == (OFFSET_S, last_wall)
     assert (ended.episodes[0].begin_wall, ended.episodes[-1].last_wall) == (OFFSET_S, last_wall)
+
+
+@pytest.mark.parametrize("stalled_s", [0.0, 30.0])
+def test_a_stall_after_a_restart_may_hide_the_end(stalled_s):
+    story = Story([], carried=(refused_at("a").incident,), now=100)
+    story.incidents.observe(Stalled(story.now, stalled_s))
+    for _ in range(200):
+        for node in NODES:
+            end = End("us", node, "v1", node)
+            story.tell(Aspect.SEND, None, Route(node, node), Labels("us", end, end))
+        story.play(1)
+    assert (story.incident.has_stopped, story.incident.may_have_ended_later) == (True, stalled_s > 0)
 
 
 def test_a_restart_does_not_continue_a_time_without_measurements_that_has_ended():
