@@ -141,7 +141,7 @@ class Findings(NamedTuple):
         connect, receive, code = rows.get(Activity.CONNECT), rows.get(Activity.RECEIVE), self.limit_code
         if connect is None or receive is None or code is None or not self.sessions:
             return False
-        if code.status and code.status not in LIMIT_STATUSES:
+        if self.breaks_at_age or (code.status and code.status not in LIMIT_STATUSES):
             return False
         is_refused_alike = connect.failed > 0 and connect.code == code
         return is_refused_alike and receive.state is RowState.OK and not self.place.nodes

@@ -121,7 +121,10 @@ def follow(
 ) -> Course:
     """Return the course after one more pass."""
     offset_s, last_at = tests.wall_offset_s, last_failure_at(symptoms)
-    onset_wall = min(tests.first.onset_wall, *(symptom.begin_at + offset_s for symptom in symptoms.values()))
+    begin_at = min(symptom.begin_at for symptom in symptoms.values())
+    if unproven.age_limit:  # its first breaks are too far apart for an alarm
+        begin_at = min(begin_at, unproven.age_limit.first_at)
+    onset_wall = min(tests.first.onset_wall, begin_at + offset_s)
     last_wall = max(last_at + offset_s, tests.carried_failure_wall, onset_wall)
     has_failed = before.is_continued_by(last_at, offset_s)
     known_at = now if has_failed or before.known_at is None else before.known_at

@@ -67,8 +67,9 @@ class BreakingAge(NamedTuple):
 
     age_s: float
     nodes: frozenset[str] = frozenset()
+    first_at: float = inf
     broke_at: float = -inf
-    """When the last one did."""
+    """When the first and the last one did."""
     is_outlived: bool = False
 
 
@@ -194,7 +195,9 @@ def _age_limit(
     known_at = before.broke_at if before else symptoms[Kind.DETACHED].begin_at - tests.period_s
     if broken and broken[-1].first.at > known_at:
         nodes = frozenset(gap.node for gap in broken) - {UNKNOWN}
-        limit = BreakingAge(median_low(map(_age_s, broken)), nodes, broken[-1].first.at)
+        age_s = median_low(map(_age_s, broken))
+        first_at = before.first_at if before else _first_break_at(gaps, age_s, broken[0].first.at)
+        limit = BreakingAge(age_s, nodes, first_at, broken[-1].first.at)
     if limit is None or limit.is_outlived:
         return limit
     return limit._replace(is_outlived=_is_outlived(timeline, tests.shards, limit, now))
@@ -219,6 +222,19 @@ def _broken_at_one_age(gaps: Sequence[Gap]) -> list[Gap]:
     most_of_one_canary = max(Counter(gap.canary.name for gap in alike).values())
     is_rule = len(alike) >= AGE_BREAKS and most_of_one_canary > 1 and 2 * len(alike) > len(recent)
     return alike if is_rule else []
+
+
+def _first_break_at(gaps: Sequence[Gap], age_s: float, known_at: float) -> float:
+    """Return the begin of the series of breaks at this age that has one at `known_at`.
+
+    A canary reconnects at once, so its breaks are little more than the age apart.
+    """
+    alike_at = [gap.first.at for gap in gaps if abs(_age_s(gap) - age_s) <= _age_error_s(age_s)]
+    first_at = known_at
+    for at in sorted(alike_at, reverse=True):
+        if first_at - 2 * age_s <= at < first_at:
+            first_at = at
+    return first_at
 
 
 def _is_outlived(timeline: Timeline, shards: Collection[str], limit: BreakingAge, now: float) -> bool:

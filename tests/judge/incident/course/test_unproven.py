@@ -152,6 +152,7 @@ def test_connections_that_broke_at_one_age_must_outlive_it(ages_s, limit_s):
     clients.page("us", onset_at=clients.now - 1, kind=Kind.DETACHED)
     clients.test(30, working)
     assert (clients.incident.session_age_s, clients.has_had_good_news) == (limit_s, limit_s is None)
+    assert (clients.incident.onset_wall == OFFSET_S + ages_s[0]) is bool(limit_s)  # the first break
 
     clients.test(4, working)
     assert clients.has_had_good_news
