@@ -21,6 +21,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
         ("429", 703),  # sends fail for a minute too
         ("age", 4),
         ("stall", 705),  # just after a partial repair
+        ("stall", 2028),  # reads go on timing out at one of two faulty nodes
         ("restart", 706),
     ],
 )

@@ -5,8 +5,8 @@ gone. Time alone proves nothing, and neither does another kind of test. `Recover
 each symptom. This module finds what that count misses:
 
     lacking   a test that must succeed before the incident recovers or is resolved:
-              at a node that has failed; of the last call that has failed; of a session that outlives the age
-              at which the others broke
+              at a node that has failed; of the last call that has failed, and behind a load balancer of
+              one at each node; of a session that outlives the age at which the others broke
     awaited   a result that is about to come, and may be a failure. It only delays the recovery
 
 A *call* is an attempt to connect or a read. A failed call is *held* for up to half a minute before it becomes
@@ -15,7 +15,8 @@ Incidents are *beside* each other if they have a shard in common.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import takewhile
 from math import inf
 from statistics import median_low
 from typing import NamedTuple
@@ -159,27 +160,35 @@ def _failed_last_calls(tests: FailureTests, stated: Outline, neighbours: Neighbo
     }
     for shard in tests.shards:
         connected_nodes = {session.node for session in timeline.open_sessions(shard)}
+        blamed_nodes = connected_nodes.intersection(scope_nodes(stated.scope))
         for aspect, rule in CALL_RULES.items():
             last = tests.shared.last_call(shard, aspect)
             if last and last.error and last.at >= from_at and rule.kind not in reported:
                 yield f"the last of the {NOUNS[aspect]} on {shard} has failed"
             elif rule.kind in stated.kinds and shard in timeline.balanced:
-                failing = _failed_at_nodes(tests.shared.history.calls[shard, aspect], connected_nodes)
-                for node in sorted(failing.intersection(scope_nodes(stated.scope))):
+                # The later successes may all have been at other nodes.
+                calls = tests.shared.history.calls[shard, aspect]
+                last_errors = {call.node: call.error for call in calls}
+                for node in sorted(filter(last_errors.get, blamed_nodes)):
                     yield f"the last of the {NOUNS[aspect]} at {node} has failed"
+                if _is_of_calls(stated) and (skipped := _skipped_nodes(calls)):
+                    yield f"none of the {NOUNS[aspect]} since the last failure has reached {min(skipped)}"
 
 
-def _failed_at_nodes(calls: Sequence[Tried], connected_nodes: Set[str]) -> set[str]:
-    """Return the nodes behind a load balancer whose last call has failed, unless they are gone.
+def _is_of_calls(stated: Outline) -> bool:
+    return all(ASPECTS[kind] in CALL_RULES for kind in (stated.kind, *stated.also))
 
-    A node is gone if it has no session, and chance would have given it one of the later calls.
+
+def _skipped_nodes(calls: Sequence[Tried]) -> set[str]:
+    """Return the nodes that a load balancer has given none of the calls since the last failed one.
+
+    Any of them may still fail, however many have been repaired. Once chance would have reached each, they
+    count as gone.
     """
-    last_calls = {call.node: (call, len(calls) - number) for number, call in enumerate(calls, 1)}
-    return {
-        node
-        for node, (call, later_calls) in last_calls.items()
-        if call.error and (node in connected_nodes or not is_no_chance(len(last_calls), later_calls))
-    }
+    later = list(takewhile(lambda call: not call.error, reversed(calls)))
+    nodes = {call.node for call in calls} - {UNKNOWN}
+    skipped = nodes - {call.node for call in later}
+    return set() if not skipped or is_no_chance(len(nodes), len(later)) else skipped
 
 
 def _age_limit(
@@ -334,8 +343,7 @@ def _is_unseen(
     )
     if is_down and not stated.outages:  # the nodes that are down are not its own finding
         return True
-    is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (stated.kind, *stated.also))
-    if not is_of_calls or any(symptom.is_refused for symptom in symptoms.values()):
+    if not _is_of_calls(stated) or any(symptom.is_refused for symptom in symptoms.values()):
         return False
     if any(outage.is_total for outage in absences.outages(tests.shared.timeline, tests.shards, now)):
         return False  # the calls have stopped only because no canary has a session

@@ -390,7 +390,7 @@ class Witnesses:
         self._last_reads: dict[CanaryName, Tried] = {}
         self._spreading_reads = set[str]()
         """The shards that have given two reads of one session to different nodes. Their reads have no
-        witness either: each is a search by itself, and `unproven.py` demands one at the node that failed."""
+        witness either: each is a search by itself, and `unproven.py` demands one at each node."""
 
     def note(self, change: TrialChange) -> None:
         for (tally, _), proof in self._proofs.items():
