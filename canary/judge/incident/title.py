@@ -121,7 +121,9 @@ def choose_title(
 ) -> Title:
     """Return what a record states: the present symptoms, or all of them once the failure is recovering."""
     every = _describable(symptoms.values())
-    overall = _overall_leader(_of_own_cause(every, cause), before)
+    # The cause is found anew when the place changes, and may then lack the symptom that paged first.
+    first = [one for one in every if one.alarm is tests.first.kind and one.ceded_at == -inf]
+    overall = _overall_leader([*_of_own_cause(every, cause), *first], before)
     present = _describable(_present(tests, symptoms, course, before.episodes)) if course.is_failing else []
     if present:
         summaries = {symptom.alarm: symptom.present for symptom in present}

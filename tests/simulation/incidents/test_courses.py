@@ -27,3 +27,13 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
 )
 def test_the_messages_keep_the_rules(kind, seed):
     assert [one for one in findings(play(draw_kind(kind, seed), seed)) if one.aspect in ASPECTS] == []
+
+
+def test_the_messages_that_a_repair_reorders_do_not_take_the_title():
+    played = play(draw_kind("partial", 2004), 2004)
+    assert "messages arrived late" in played.messages[-1].headline
+
+
+def test_a_relapse_does_not_call_its_node_untested():
+    played = play(draw_kind("flapping", 2009), 2009)
+    assert not any("not tested again" in message.data["description"] for message in played.messages)

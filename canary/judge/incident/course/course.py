@@ -236,7 +236,8 @@ def _doubt(
         # It may still be failing. If nothing has failed in this run, the doubt of the last run stays.
         return (None, ()) if witnessed.has_failed else (before.unobserved, before.unreached_nodes)
     nodes = witnessed.unreached_nodes
-    if witnessed.doubt is None and (before.phase is RECOVERING or (phase is RESOLVED and signs.is_proven)):
+    stays_recovered = before.phase is RECOVERING and phase in (RECOVERING, RESOLVED)
+    if witnessed.doubt is None and (stays_recovered or (phase is RESOLVED and signs.is_proven)):
         nodes |= witnessed.untested_nodes  # until then, the next test may still reach them
     is_closed_untested = phase is RESOLVED and is_untestable
     return witnessed.doubt or (Unobserved.UNTESTED if is_closed_untested else None), tuple(sorted(nodes))
