@@ -301,6 +301,16 @@ def test_a_headline_has_the_times_of_the_incident_and_each_symptom_its_own():
     assert f"from {begin} to {time_text(ONSET + 129, 0.0)} or later; " in end.ending  # it is seldom tested
 
 
+def test_a_symptom_of_one_moment_has_one_time_and_no_share():
+    episodes = (
+        Episode(Kind.REJECTED, ONSET, ONSET + 90, False),
+        Episode(Kind.UNDELIVERED, ONSET + 90, ONSET + 90, False),
+    )
+    rows = ALL_REFUSED, failing(Kind.UNDELIVERED, 6, 9)
+    record = measured(Kind.REJECTED, NOWHERE, *rows, episodes=episodes, resolved_wall=ONSET + 250)
+    assert f"; messages did not arrive at {time_text(ONSET + 90, 0.0)}." in briefing(record).ending
+
+
 @pytest.mark.parametrize(("failed", "nodes"), [(8, ("n3",)), (24, ())])
 def test_no_node_is_named_once_all_new_connections_fail(failed, nodes):
     at_n3 = Scope((Rule(((("receiver.node", "n3"),),), Rate(9, 9)),), Rate(0, 18))

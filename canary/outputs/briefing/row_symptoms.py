@@ -179,6 +179,8 @@ def _span_text(span: _Span, incident: Incident, rows: Sequence[ResultRow], shown
     shown_s = max(shown_s, incident.duration_s)
     begin = time_text(span.begin_wall, shown_s)
     end = time_text(span.last_wall, shown_s)
+    if begin == end and not (span.goes_on or span.is_outage):  # a moment has no share
+        return f"{_past_symptom(span.kind, (), incident)} at {begin}"
     # Such a test may not have been repeated: it is seldom made, or the agent could not make it.
     if ASPECTS[span.kind] in SELDOM_TESTED or incident.closed_in_doubt or incident.may_have_ended_later:
         end += " or later"
