@@ -47,7 +47,19 @@ T = TypeVar("T")
 REGIONS_FROM = 200
 """Heartbeats that are read to find the regions of an agent: more than its senders send in one period."""
 
+STATE_ROWS = 20_000
+"""The latest transitions of one type that show the state at a time. Sessions are renewed every few minutes,
+so these include those of the largest fleet.
+"""
+
 TRACE_ID = re.compile("[0-9a-f]{32}")
+
+_STORED_NAMES = (
+    "WITH RECURSIVE names(name) AS (SELECT min(event) FROM transitions UNION ALL"
+    " SELECT (SELECT min(event) FROM transitions WHERE event > name) FROM names WHERE name IS NOT NULL)"
+    " SELECT name FROM names"
+)
+"""SQL for the distinct names in `transitions.event`. Unlike DISTINCT, it reads only one row of each."""
 
 _ONLY = {None: "", True: "failed AND", False: "NOT failed AND"}
 
@@ -326,16 +338,30 @@ class Follower:
     def transitions_before(self, end_wall: float, begin_wall: float = -inf) -> Iterator[TransitionRow]:
         """Yield the transitions before `end_wall`, oldest first.
 
-        Of those before `begin_wall`, only the last of each type about each canary, build, shard and
-        unresolved incident is yielded. These give the state at that time. Rows are read one at a time, so
-        memory does not grow with their number.
+        Of those before `begin_wall`, only the last of each type about each canary, build, shard,
+        maintenance window and unresolved incident is yielded. These give the state at that time. They are
+        searched among the last STATE_ROWS of each type, so the time does not grow with the journal. Rows are
+        read one at a time.
         """
-        subject = "json_extract(CAST(body AS TEXT), '$.canary', '$.build', '$.shard', '$.incident.id')"
+        paths = "'$.canary', '$.build', '$.shard', '$.window.id', '$.incident.id'"
+        subject = f"json_extract(CAST(body AS TEXT), {paths})"
+        latest = " UNION ALL ".join(
+            f"SELECT * FROM (SELECT position, event, {subject} AS subject FROM transitions"
+            f" WHERE event = '{name}' AND wall < :begin ORDER BY wall DESC LIMIT {STATE_ROWS})"
+            for name in TRANSITIONS
+        )
+        state = f"SELECT max(position) FROM ({latest}) GROUP BY event, subject"
+        # The index begins with the name of the event. A damaged name is read too, and so reported.
+        within = (
+            f"SELECT position FROM transitions WHERE event IN ({_STORED_NAMES})"
+            " AND wall >= :begin AND wall < :end"
+        )
         return self._database.query(
-            "SELECT position, wall, event, body FROM transitions WHERE wall < ? AND (wall >= ? OR position IN"
-            f" (SELECT max(position) FROM transitions WHERE wall < ? GROUP BY event, {subject})"
-            " AND json_extract(CAST(body AS TEXT), '$.change') IS NOT ?) ORDER BY position",
-            (end_wall, begin_wall, begin_wall, Change.RESOLVED.value),
+            "SELECT position, wall, event, body FROM transitions"
+            f" WHERE position IN ({state} UNION ALL {within})"
+            " AND (wall >= :begin OR json_extract(CAST(body AS TEXT), '$.change') IS NOT :resolved)"
+            " ORDER BY position",
+            {"begin": min(begin_wall, end_wall), "end": end_wall, "resolved": Change.RESOLVED.value},
             transition_row,
         )
 

@@ -4,6 +4,7 @@ from msgspec.structs import replace
 
 from canary.events import Attached, Blind, Change, Closed, IncidentChanged, Stalled, Verdict
 from canary.journal import Author, JournalError, JournalTimeout, follow, open_journal
+from canary.journal.reader import STATE_ROWS
 from tests.journal.journals import execute, opened, written
 from tests.outputs.records import (
     FAR,
@@ -15,6 +16,7 @@ from tests.outputs.records import (
     incident,
     incident_changed,
     labels,
+    maintenance,
     settled,
 )
 
@@ -206,6 +208,33 @@ def test_of_the_time_before_a_period_only_the_last_state_is_read(path):
     with follow(path) as follower:
         rows = list(follower.transitions_before(WALL_OFFSET_S + 103, WALL_OFFSET_S + 100))
     assert [row.wall - WALL_OFFSET_S for row in rows] == [49, 90, 101, 102]
+
+
+def test_the_state_before_a_period_has_each_maintenance_window(path):
+    other = maintenance(at=91.0, shards=("eu",))
+    written(path, maintenance(), replace(other, window=replace(other.window, id="w2")))
+    with follow(path) as follower:
+        rows = follower.transitions_before(WALL_OFFSET_S + 103, WALL_OFFSET_S + 100)
+        assert [row.event.window.id for row in rows] == ["w1", "w2"]
+
+
+def test_the_work_for_the_state_before_a_period_does_not_grow_with_the_journal(path):
+    def steps_after_more_renewals() -> int:
+        execute(
+            path,
+            f"WITH RECURSIVE more(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM more WHERE n < {STATE_ROWS})"
+            " INSERT INTO transitions (wall, event, body)"
+            " SELECT wall, event, body FROM more, (SELECT * FROM transitions LIMIT 1)",
+        )
+        steps = []
+        with follow(path) as follower:
+            follower._database.connected().set_progress_handler(lambda: steps.append(1), 1000)
+            assert len(list(follower.transitions_before(WALL_OFFSET_S + 103, WALL_OFFSET_S + 100))) == 1
+        return len(steps)
+
+    written(path, Attached(FAR, 1.0, "n1", "good-1", "c1"))
+    first = steps_after_more_renewals()
+    assert 0 < steps_after_more_renewals() < 1.1 * first
 
 
 def test_heartbeats_can_be_read_newest_first_and_in_part(path):

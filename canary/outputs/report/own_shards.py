@@ -1,54 +1,83 @@
 """Selects the transitions that belong into the report about an incident: none about another shard."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterator
+from itertools import chain, islice
 
-from canary.events import Alarm, Attached, CanaryName, Detached, Incident, IncidentChanged, Skipped, Tolerated
+from canary.events import (
+    Alarm,
+    Attached,
+    CanaryName,
+    Detached,
+    Incident,
+    IncidentChanged,
+    MaintenanceChanged,
+    Skipped,
+    Tolerated,
+)
 from canary.journal import Transition
 from canary.journal.availability import stored_plan
 from canary.journal.group import JournalRecords
 from canary.journal.sums.reading import followers
 from canary.outputs.report.timeline import TimeSpan
 
+READ_AHEAD = 10_000
+"""Transitions that are read first, because a member may attach to a node later than another canary."""
 
-def own_transitions(
-    journal: JournalRecords, incident: Incident | None, shown: TimeSpan
-) -> Iterator[tuple[Transition, str]]:
+
+Transitions = Iterator[tuple[Transition, str]]
+"""Each comes with the name of its agent, which is empty if there is only one."""
+
+
+def own_transitions(journal: JournalRecords, incident: Incident | None, shown: TimeSpan) -> Transitions:
     """Yield the transitions that give the state at the begin of `shown`, and then those within it.
 
-    Each comes with its agent. Without an incident, those of all shards are yielded.
+    Without an incident, those of all shards are yielded.
     """
-    foreign = _foreign_canaries(journal, incident, shown) if incident else set()
-    for row in journal.transitions_before(shown.end_wall, shown.begin_wall):
-        if incident is None or _is_own(row.event, incident.shards, foreign):
+    rows = journal.transitions_before(shown.end_wall, shown.begin_wall)
+    if incident is None:
+        yield from ((row.event, row.agent) for row in rows)
+        return
+    shards = _OwnShards(journal, incident)
+    first = list(islice(rows, READ_AHEAD))
+    for row in first:
+        shards.observe(row.event)
+    for row in chain(first, rows):
+        shards.observe(row.event)
+        if shards.have(row.event):
             yield row.event, row.agent
 
 
-def _is_own(event: Transition, shards: Collection[str], foreign: Collection[CanaryName]) -> bool:
-    match event:
-        case Attached() | Detached():
-            return event.canary not in foreign
-        case Skipped():
-            return event.sender not in foreign
-        case Alarm() | Tolerated():
-            return event.shard in shards
-        case IncidentChanged():
-            return any(shard in shards for shard in event.incident.shards)
-    return True
+class _OwnShards:
+    """The shards of an incident. A stored plan has only members; other canaries share their nodes."""
 
+    def __init__(self, journal: JournalRecords, incident: Incident) -> None:
+        self._shards = incident.shards
+        plans = filter(None, (stored_plan(follower, incident.opened_wall) for follower in followers(journal)))
+        members = [member for plan in plans for member in (*plan.members, *plan.remote_senders)]
+        self._is_own_member = {member.name: member.shard in incident.shards for member in members}
+        self._is_own_node: dict[str, bool] = {}
+        self._nodes: dict[CanaryName, str] = {}
 
-def _foreign_canaries(journal: JournalRecords, incident: Incident, shown: TimeSpan) -> set[CanaryName]:
-    """Return the canaries of other shards. A stored plan has only members; the rest share their nodes."""
-    plans = filter(None, (stored_plan(follower, incident.opened_wall) for follower in followers(journal)))
-    members = [member for plan in plans for member in (*plan.members, *plan.remote_senders)]
-    foreign = {member.name for member in members if member.shard not in incident.shards}
-    if not foreign:
-        return foreign
-    own = {member.name for member in members} - foreign
-    events = (row.event for row in journal.transitions_before(shown.end_wall, shown.begin_wall))
-    sessions = {(event.canary, event.node) for event in events if isinstance(event, Attached)}
-    foreign_nodes = _nodes_of(foreign, sessions) - _nodes_of(own, sessions)
-    return foreign | {canary for canary, node in sessions if node in foreign_nodes}
+    def observe(self, event: Transition) -> None:
+        if isinstance(event, Attached):
+            self._nodes[event.canary] = event.node
+            if (is_own := self._is_own_member.get(event.canary)) is not None:
+                self._is_own_node[event.node] = is_own or self._is_own_node.get(event.node, False)
 
+    def have(self, event: Transition) -> bool:
+        match event:
+            case Attached() | Detached():
+                return self._have_canary(event.canary)
+            case Skipped():
+                return self._have_canary(event.sender)
+            case Alarm() | Tolerated():
+                return event.shard in self._shards
+            case IncidentChanged():
+                return any(shard in self._shards for shard in event.incident.shards)
+            case MaintenanceChanged():
+                return any(map(event.window.covers, self._shards))
+        return True
 
-def _nodes_of(canaries: Collection[CanaryName], sessions: Iterable[tuple[CanaryName, str]]) -> set[str]:
-    return {node for canary, node in sessions if canary in canaries}
+    def _have_canary(self, canary: CanaryName) -> bool:
+        by_node = self._is_own_node.get(self._nodes.get(canary, ""), True)
+        return self._is_own_member.get(canary, by_node)
