@@ -228,6 +228,13 @@ class Client:
         """The node of the canary's session. Empty if it has none."""
         return "" if self._current is None else self._current.session.node
 
+    def name_of(self, node: str) -> str:
+        """Return the name that alerts have for the node of a failed call.
+
+        The chat may call the canary's node otherwise than the configuration does.
+        """
+        return self.last_node if node == self.canary.node and self.last_node != UNKNOWN else node
+
     @property
     def build(self) -> str:
         """The build of that node."""
@@ -500,7 +507,7 @@ class Client:
         node, build = attempt.node_and_build(failure)
         try:
             if not isinstance(failure, OWN_MATTERS):
-                attempt.end(str(failure), node)
+                attempt.end(str(failure), self.name_of(node))
             await self._report_failed_attempt(failure, began_at, node, build)
         finally:
             self.is_connecting = False

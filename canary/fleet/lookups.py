@@ -219,7 +219,7 @@ class ShardLookups:
         is_slow = isinstance(failure, _SlowAnswer)
         node, build = attempt.node_and_build(failure)
         if not is_own and not remedy:
-            attempt.end(str(failure), node)
+            attempt.end(str(failure), self._members[asker.name].name_of(node))
         await self._tell(
             Tried(
                 asker.name,

@@ -24,6 +24,7 @@ from canary.journal import Author
 from canary.outputs.traces.attempts import attempt_spans, failing_stage
 from tests.drivers.custom.chats import ONE, SECRET, described
 from tests.drivers.https_server import HttpsServer
+from tests.fleet.planned import PlannedDriver
 
 CHAT = 'connect = { path = "/{secret}", query.key = "{secret}" }\nsend.frame = "{text}"\n'
 LOGIN = 'login = { post = "/login/{secret}", json.password = "{secret}" }'
@@ -131,3 +132,10 @@ async def test_an_attempt_has_the_node_of_the_answer_that_decided_it(status, fai
         record_answer(200, httpx.Headers({"X-Node": "n1"}), b'{"build": "b1"}')
         record_answer(status, httpx.Headers({"X-Node": "n2"}), b'{"build": "b2"}')
     assert attempt.node_and_build(failure) == (node, node.replace("n2", "b2"))
+
+
+def test_a_failed_attempt_has_the_name_that_the_chat_gave_its_configured_node():
+    client = Client(replace(ONE, node="node-3"), PlannedDriver(), ignore, ignore, Random(1), 60.0)
+    assert client.name_of("node-3") == "node-3"
+    client.last_node = "one-3"
+    assert (client.name_of("node-3"), client.name_of(UNKNOWN)) == ("one-3", UNKNOWN)

@@ -130,7 +130,7 @@ class Visits:
                 visit = structs.replace(visit, can_send=can_send, can_receive=False, error=str(error))
         if visit.has_failed:
             symptom = "no message arrived" if visit.can_receive is False else "its message was not delivered"
-            attempt.end(f"{user.name}: {visit.error or symptom}")
+            attempt.end(f"{user.name}: {visit.error or symptom}", host.name_of(user.node))
         await self._spares.close(user)
         return structs.replace(visit, at=trio.current_time())
 
