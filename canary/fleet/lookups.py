@@ -17,6 +17,7 @@ from typing import NamedTuple
 import trio
 from msgspec import structs
 
+from canary.bounded import put_bounded
 from canary.drivers import Driver, DriverError, LookForbidden, LookImpossible, OwnFault, QuickLookup
 from canary.drivers.calls import CALL_S, slow_text, waiting_up_to
 from canary.drivers.codes import TIMEOUT, code_of
@@ -28,6 +29,7 @@ from canary.events import (
     Canary,
     CanaryName,
     Heartbeat,
+    HeartbeatId,
     Looked,
     Operation,
     Oracle,
@@ -69,6 +71,10 @@ class _SlowAnswer(DriverError):
     """A read has succeeded, but only after the usual timeout."""
 
     code = TIMEOUT
+
+
+TRACED_MAX = 1000
+"""The latest lookups whose repetitions add no spans of the server to a trace."""
 
 
 class _AuditSpan(NamedTuple):
@@ -122,6 +128,8 @@ class ShardLookups:
         """The oracles that have answered any canary, also in earlier runs."""
         self._has_found_all = True
         """Whether the last lookup found all its heartbeats. If not, `_confirm` would probably fail too."""
+        self._traced: dict[tuple[HeartbeatId, Oracle, CanaryName], None] = {}
+        """The lookups that may be repeated, and whose heartbeat's trace has the server's spans already."""
 
     @cached_property
     def _quick(self) -> QuickLookup | None:
@@ -177,10 +185,14 @@ class ShardLookups:
         failure = None
         client = self._members[asker.name]
         is_failing = self._pauses.is_failing(asker.name, oracle)
-        span = _AuditSpan.of(heartbeats[0], oracle, asker)
-        # The server's spans can join only one trace. Usually that is the heartbeat's. After a failed read the
-        # next will probably fail too, so they join the attempt's own trace, which shows that failure.
-        attempt = client.attempts.begin(Operation.READ, asker, "" if is_failing else span.traceparent)
+        # The server's spans can join only one trace. Usually that is of a heartbeat which is asked for the
+        # first time. After a failed read the next will probably fail too, so they join the attempt's own
+        # trace, which shows that failure.
+        new = (one for one in heartbeats if (one.id, oracle, asker.name) not in self._traced)
+        span = next((_AuditSpan.of(heartbeat, oracle, asker) for heartbeat in new), None)
+        attempt = client.attempts.begin(
+            Operation.READ, asker, "" if is_failing or not span else span.traceparent
+        )
         try:
             with attempt, watch, waiting_up_to(SLOW_MAX_S if is_failing else CALL_S):
                 answers = await _facts_from_driver(self._driver, client, oracle, heartbeats, self._due_wall)
@@ -193,8 +205,10 @@ class ShardLookups:
         at = trio.current_time()
         self._answered_oracles.add(oracle)
         self._has_found_all = all(answer.found for answer in answers)
+        if span and not self._has_found_all:
+            put_bounded(self._traced, (span.heartbeat.id, oracle, asker.name), None, TRACED_MAX)
         for answer in answers:
-            await self._tell(span.mark(answer, attempt))
+            await self._tell(span.mark(answer, attempt) if span else answer)
         # This read has succeeded only thanks to the longer timeout. Its answers are valid, but the read
         # counts as failed, as it would have with the usual timeout.
         if is_failing and at > began_at + CALL_S:

@@ -156,7 +156,7 @@ def rows(trace: dict) -> list[Row]:
 
 
 RED = {
-    Kind.LOST: [("audit stored", "node-1")],
+    Kind.LOST: [("send (lost)", "node-1")],
     Kind.UNDELIVERED: [("receive", "node-2")],
     Kind.UNREPLAYED: [("receive", "node-2"), ("audit replayed", "node-2")],
     Kind.LATE: [("heartbeat (late)", ""), ("receive (late)", "node-2"), ("receive", "node-2")],

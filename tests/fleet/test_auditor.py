@@ -1,6 +1,7 @@
 """Lookups of missing heartbeats: which canary sends them, and what an answer means. In virtual time."""
 
 import itertools
+from collections import Counter
 from collections.abc import Callable
 from random import Random
 
@@ -47,6 +48,18 @@ def test_the_first_receiver_of_a_request_sends_the_lookup_and_is_named_in_the_an
     assert all(look.asker in named[look.heartbeat] for look in looks)
     nodes = {canary.name: canary.name.partition("-at-")[2] for canary in simulation.plan.canaries}
     assert all(look.node == nodes[look.asker] for look in looks)
+
+
+def test_only_one_of_the_repeated_lookups_of_a_heartbeat_names_its_span_to_the_server():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(2)
+        simulation.network.nodes["us-east-1"].build = Build("lossy", unstored=1.0)
+        await trio.sleep(20)
+
+    empty = [look for look in simulate(timeline).of(Looked) if not look.found]
+    asked = Counter((look.heartbeat, look.oracle, look.asker) for look in empty)
+    named = Counter((look.heartbeat, look.oracle, look.asker) for look in empty if look.span_id)
+    assert max(asked.values()) > max(named.values()) == 1
 
 
 CANARY = Canary(CanaryName("a"), "here", "chat", "http://127.0.0.1", sends=True)

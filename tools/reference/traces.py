@@ -13,7 +13,8 @@ messaging where these apply. The id of a heartbeat's trace is derived from the h
 
 {spans}
 
-A span has the status `error` if the chat failed at that step. Of several lookups, only the last has it.
+A span has the status `error` if the chat failed at that step. A `receive` or an `audit` that only suffers
+from a failed `send` has none, and keeps `canary.failed=true`.
 A refused `send`, and a `receive` whose client was not connected, are errors although the chat may not be at
 fault. They have `error.type=_OTHER` and `canary.failed=false`.
 
@@ -33,8 +34,12 @@ Add your own attributes with `OTEL_RESOURCE_ATTRIBUTES`.
 
 ## Attributes
 
+*Heartbeats*, *probes* and *attempts* stand for all spans of a `heartbeat`, a `round` and a `connect`.
+
 {attributes}
 """
+
+GROUPS = {"heartbeats": SPANS, "probes": ROUND_SPANS, "attempts": ATTEMPT_SPANS}
 
 
 def traces() -> str:
@@ -65,6 +70,10 @@ def traces() -> str:
 
 
 def _spans_text(attribute: Attribute) -> str:
-    if attribute.on[: len(SPANS)] == SPANS:
-        return ", ".join(["all of a heartbeat", *(f"`{form.name}`" for form in attribute.on[len(SPANS) :])])
-    return ", ".join(f"`{form.name}`" for form in attribute.on)
+    """Return the spans that have an attribute. A whole group of them has one name."""
+    rest, names = list(attribute.on), []
+    for name, group in GROUPS.items():
+        if set(group) <= set(rest):
+            rest = [form for form in rest if form not in group]
+            names.append(name)
+    return ", ".join([*names, *(f"`{form.name}`" for form in rest)])

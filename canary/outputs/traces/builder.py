@@ -15,6 +15,7 @@ Six details are for Jaeger's pages, as of version 2.13:
   came together with it. A shorter `send` would end before the server's span, which causes a skew warning.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import chain
@@ -24,7 +25,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.trace.status import Status, StatusCode
 from opentelemetry.util.types import AttributeValue
 
-from canary.events import ACCEPTED, FAILED, UNKNOWN, Closed, Kind, Looked, Settled, Verdict, span_id
+from canary.events import ACCEPTED, FAILED, UNKNOWN, Closed, Kind, Settled, Verdict, span_id
 from canary.journal import Author
 from canary.judge.failures import (
     Failure,
@@ -39,6 +40,7 @@ from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
 from canary.outputs.traces.deploys import Deploys
 from canary.outputs.traces.links import service_of
+from canary.outputs.traces.lookups import lookup_series, was_never_stored
 from canary.outputs.traces.spans import AUDIT, LEAK, RECEIVE, ROOT, SEND, WORST_FIRST, Attributes, SpanType
 
 SPREAD_US = 1000
@@ -60,6 +62,7 @@ MESSAGING_SYSTEM = "chat"
 SLOW = "slow"
 SLOWER = "within the deadline, and far slower than usual"
 SLOW_SEND = "all deliveries waited until the chat had accepted the message"
+LOST_AT_SEND = "this node accepted the message, and no lookup has found it in the store"
 ELSEWHERE = "elsewhere"
 FAILED_ELSEWHERE = "another agent reports that a delivery failed or was slow"
 
@@ -77,9 +80,9 @@ def spans_of(closed: Closed, author: Author, deploys: Deploys | None = None) -> 
     builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary(closed))
     builder.is_below_root = builder.has_summary and bool(closed.reported_wall)
     below = [
-        *([builder.send()] if is_sender else []),
+        *([builder.send(SEND.name)] if is_sender else []),
         *(builder.receive(settled, RECEIVE.name) for settled in closed.settled),
-        *(builder.audit(number) for number in range(len(closed.looks))),
+        *map(builder.audit, lookup_series(closed)),
         *(builder.leak(number) for number in range(len(closed.leaks))),
     ]
     return [builder.top(), *below] if is_sender or builder.has_summary else below
@@ -97,19 +100,22 @@ def spans_since(
 
     A late arrival is such a change.
     The first span sums up the new result, because the root was exported with the old one. The others are the
-    routes whose verdict or flags changed, with new span ids, and later lookups and leaks.
+    routes whose verdict or flags changed, with new span ids, later lookups and leaks, and the send
+    if the heartbeat has turned out to be lost there.
     """
     builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary=True)
     builder.is_below_root = not closed.remote and any(one.verdict in FAILED for one in before.settled)
     builder.slow_send_s = _slow_send_s(before)  # as `send` was exported
     exported = {(settled.route, _result_words(before, settled)) for settled in before.settled}
+    is_lost_since = builder.is_lost_at_send and not closed.remote and not was_never_stored(before)
     added = [
+        *([builder.send(f"{SEND.name} ({Kind.LOST.value})")] if is_lost_since else []),
         *(
             builder.receive(settled, f"{RECEIVE.name} ({', '.join(_result_words(closed, settled))})")
             for settled in closed.settled
             if (settled.route, _result_words(closed, settled)) not in exported
         ),
-        *(builder.audit(number) for number in range(len(before.looks), len(closed.looks))),
+        *map(builder.audit, lookup_series(closed, len(before.looks))),
         *(builder.leak(number) for number in range(len(before.leaks), len(closed.leaks))),
     ]
     return [builder.top(), *added] if added else []
@@ -132,9 +138,11 @@ class _TraceBuilder:
     named_ids: dict[str, str] = field(default_factory=dict)
     """By role, the ids of the spans that a lookup has named to the server."""
     slow_send_s: float = field(init=False)
+    is_lost_at_send: bool = field(init=False)
 
     def __post_init__(self) -> None:
         self.slow_send_s = _slow_send_s(self.closed)
+        self.is_lost_at_send = was_never_stored(self.closed)
 
     @property
     def sender_region(self) -> str:
@@ -195,7 +203,7 @@ class _TraceBuilder:
             ROOT, name, self.top_role, start_us, ends_us, attributes, status, self._agent_region()
         )
 
-    def send(self) -> ReadableSpan:
+    def send(self, name: str) -> ReadableSpan:
         closed, heartbeat = self.closed, self.closed.heartbeat
         attributes = self._common() | _messaging(closed, "send", heartbeat.sender)
         attributes |= {spans.ANSWER: closed.answer} | peer_attributes(closed.node)
@@ -207,10 +215,13 @@ class _TraceBuilder:
             attributes |= {spans.NODE: closed.node, spans.BUILD: closed.build}
         answered_at = closed.answered_at if closed.answered_at is not None else closed.at
         status = Status() if closed.answer == ACCEPTED else Status(StatusCode.ERROR, closed.answer)
-        if self.slow_send_s:
+        if self.is_lost_at_send:
+            attributes |= {spans.FAILED_AT_ALL: True, spans.KIND: Kind.LOST.value}
+            status = Status(StatusCode.ERROR, f"{Kind.LOST.value}: {LOST_AT_SEND}")
+        elif self.slow_send_s:
             attributes |= {spans.FAILED_AT_ALL: True, spans.KIND: Kind.LATE.value}
             status = Status(StatusCode.ERROR, f"{SLOW}: {SLOW_SEND}")
-        return self._child(SEND, SEND.name, "send", closed.sent_at, answered_at, attributes, status)
+        return self._child(SEND, name, name, closed.sent_at, answered_at, attributes, status)
 
     def receive(self, settled: Settled, name: str) -> ReadableSpan:
         """Return the span of one route."""
@@ -220,7 +231,7 @@ class _TraceBuilder:
         slow = _slow_failure(self.closed, settled)
         failed = next(iter(route_failures(settled)), slow)
         attributes |= _failure_attributes(failed) | ({spans.SLOW: True} if slow else {})
-        status = Status() if failed and self._has_waited_for_send(settled) else _status(failed)
+        status = Status() if failed and self._has_waited_for_send(settled) else self._own_status(failed)
         role = f"{name}:{settled.route.receiver}"
         begins_at, ends_at = self._receive_begins_at(settled), self._receive_ends_at(settled)
         if self.closed.remote:
@@ -240,6 +251,10 @@ class _TraceBuilder:
             settled.labels.receiver.region,
             settled.fan_out_span_id,
         )
+
+    def _own_status(self, failed: Failure | None) -> Status:
+        """Return the status of a `receive` or a lookup, which has no error for a loss that `send` shows."""
+        return Status() if failed and failed.kind is Kind.LOST and self.is_lost_at_send else _status(failed)
 
     def _has_waited_for_send(self, settled: Settled) -> bool:
         if not self.slow_send_s or settled.received_at is None or settled.flags:
@@ -302,26 +317,30 @@ class _TraceBuilder:
             attributes[spans.NETWORK_SHARE] = network_s / max(settled.latency_s, network_s)
         return attributes
 
-    def audit(self, number: int) -> ReadableSpan:
-        look: Looked = self.closed.looks[number]
+    def audit(self, numbers: Sequence[int]) -> ReadableSpan:
+        """Return the span of a lookup and its repetitions."""
+        looks = [self.closed.looks[number] for number in numbers]
+        look = next((one for one in looks if one.span_id), looks[0])
         attributes = self._common() | {spans.ORACLE: look.oracle.value, spans.FOUND: look.found}
         attributes |= {spans.NODE: look.node} | peer_attributes(look.node)
         if look.http_version:
             attributes[spans.HTTP_VERSION] = look.http_version
         if look.asker:
             attributes[spans.ASKER] = look.asker
-        failed = look_failure(self.closed, number)
-        role = f"audit:{look.asker}:{number}"  # each agent counts its own lookups of a heartbeat
+        if len(looks) > 1:
+            attributes[spans.LOOKUPS] = len(looks)
+        failed = look_failure(self.closed, numbers[-1])
+        role = f"audit:{look.asker}:{numbers[0]}"  # each agent counts its own lookups of a heartbeat
         if look.span_id:
             self.named_ids[role] = look.span_id
         return self._child(
             AUDIT,
             f"{AUDIT.name} {look.oracle.value}",
             role,
-            look.began_at,
-            look.at,
+            looks[0].began_at,
+            looks[-1].at,
             attributes | _failure_attributes(failed),
-            _status(failed),
+            self._own_status(failed),
             self._regions().get(look.asker),
         )
 

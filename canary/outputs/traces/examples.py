@@ -7,7 +7,7 @@ the alert's search would miss them, and they would not show what the alert blame
 from collections.abc import Iterator, Sequence
 
 from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.trace.status import Status
+from opentelemetry.trace.status import Status, StatusCode
 
 from canary.bounded import put_bounded
 from canary.events import HeartbeatId, Incident, IncidentChanged, span_id
@@ -51,7 +51,10 @@ class ExampleSpans:
         top, blame = trace[0], blame_in(trace, incident)
         shard, start_us = str(top.resource.attributes[spans.SHARD]), (top.start_time or 0) // 1000
         attributes = {spans.INCIDENT: incident.traced_as, **spans.SYNTHETIC_TEST}
+        status = Status()
         if blame:
+            status = Status(StatusCode.ERROR, f"the alert blames {blame.node}")
+            attributes[spans.ERROR_TYPE] = incident.kind.value
             attributes |= blame.attributes | peer_attributes(blame.node)
             attributes |= self._deploys.attributes(shard, blame.node, blame.build, blame.wall)
         role = f"incident:{self._journal.author.instance_id}:{incident.trace_region}:{attributes}"
@@ -63,7 +66,7 @@ class ExampleSpans:
             resource=resource_of(self._journal.author, incident.trace_region, shard),
             attributes=attributes,
             kind=spans.EXAMPLE.kind,
-            status=Status(),
+            status=status,
             start_us=start_us,
             end_us=start_us + 1,
         )

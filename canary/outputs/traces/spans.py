@@ -65,7 +65,8 @@ SEND = SpanType(
     "`heartbeat`",
     "when the request was written",
     "with the answer; without one, with the last verdict",
-    "The request. The servers' own spans join below it.",
+    "The request. It has an error also if the message is lost and no lookup has found it; a later result is "
+    "`send (lost)`. The servers' own spans join below it.",
 )
 RECEIVE = SpanType(
     "receive",
@@ -83,9 +84,9 @@ AUDIT = SpanType(
     SpanKind.CLIENT,
     "the region of the test client that asked",
     "`heartbeat`",
-    "with the request",
-    "with the response",
-    "One look-up of the heartbeat: `audit stored` in the message store, "
+    "with the first request",
+    "with the last response",
+    "A lookup and its repetitions: `audit stored` in the message store, "
     "`audit replayed` in the replay of missed events.",
 )
 LEAK = SpanType(
@@ -168,7 +169,7 @@ EXAMPLE = SpanType(
     "the root",
     "with the root",
     "at once",
-    "Marks an example of an alert. It names the node and the build that the alert blames on this path.",
+    "Marks an example of an alert. It has an error if the alert blames a node or a build on this path.",
 )
 
 # --- the attributes -----------------------------------------------------------------------------------------
@@ -209,9 +210,7 @@ INSTANCE = _attribute(
     "The agent: `HOST`, or `HOST/REGION[/INSTANCE]` if the fleet has several agents.",
 )
 VERSION = _attribute("service.version", "string", (), "The version of canary that the agent runs.")
-HOST = _attribute(
-    "host.name", "string", (), "The agent's machine. Jaeger suspects no clock skew between spans of one host."
-)
+HOST = _attribute("host.name", "string", (), "The agent's machine.")
 REGION = _attribute("canary.region", "string", (), "The region that `service.name` names.")
 FLEET = _attribute("canary.fleet", "string", (), "The fleet.")
 SHARD = _attribute(
@@ -255,8 +254,7 @@ REACH = _attribute(
     "canary.reach",
     "double",
     [ROOT],
-    "Share of the expected receivers that received it live and in time, 0 to 1; "
-    "absent if none was expected to.",
+    "Share of the expected receivers that received it live and in time, 0 to 1.",
 )
 VERDICT = _attribute(
     "canary.verdict",
@@ -277,7 +275,7 @@ FAILED_AT_ALL = _attribute(
     "boolean",
     (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
     "Whether this span shows a failure of the shard or a slow delivery; on the root, whether any span does. "
-    "Use it to search in Jaeger, whose in-memory storage cannot search for `error=true`.",
+    "Search for it in place of `error=true`.",
 )
 INCIDENT = _attribute(
     "canary.incident",
@@ -311,7 +309,7 @@ KIND = _attribute(
 ERROR_TYPE = _attribute(
     "error.type",
     "string",
-    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
+    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE),
     "On spans with an error: the value of `canary.kind`, or `_OTHER` if the shard is not at fault. "
     "On a root that has an error only because of another agent's report: `elsewhere`. "
     "In an attempt: the HTTP status, the class of the error, or `no_answer`.",
@@ -410,6 +408,7 @@ ORACLE = _attribute(
 )
 FOUND = _attribute("canary.found", "boolean", [AUDIT], "Whether the heartbeat was there.")
 ASKER = _attribute("canary.asker", "string", [AUDIT], "The test client that looked it up.")
+LOOKUPS = _attribute("canary.lookups", "int", [AUDIT], "How often it asked, if more than once.")
 
 PROBE_ID = _attribute(
     "canary.probe", "string", OF_PROBE, "The probe's id: `<epoch>.<user>.<round>.<function>`."
@@ -498,8 +497,7 @@ PEER = _attribute(
     "peer.service",
     "string",
     [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
-    "The node that answered the request, or that serves the receiver. Jaeger shows it in the row of the "
-    "span. `[traces] short_names` shortens it. Absent if it is unknown.",
+    "As `canary.node`, for Jaeger's rows. `[traces] short_names` shortens it.",
 )
 PEER_NAME = _attribute(
     "service.peer.name",

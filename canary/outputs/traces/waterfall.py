@@ -327,10 +327,14 @@ def _result(span: ReadableSpan) -> str:
     attributes = span.attributes or {}
     kind = attributes.get(spans.KIND)
     if spans.ORACLE in attributes:
-        return "found" if attributes[spans.FOUND] else str(kind or "not found")
+        result = "found" if attributes[spans.FOUND] else str(kind or "not found")
+        return (
+            f"{result}, asked {attributes[spans.LOOKUPS]!s} times" if spans.LOOKUPS in attributes else result
+        )
     if spans.ANSWER in attributes and spans.VERDICT not in attributes:
         build = attributes.get(spans.BUILD, UNKNOWN)
-        return str(attributes[spans.ANSWER]) + ("" if build == UNKNOWN else f" ({build!s})")
+        answer = f"{attributes[spans.ANSWER]!s}{', not stored' if kind == Kind.LOST.value else ''}"
+        return answer + ("" if build == UNKNOWN else f" ({build!s})")
     words = [attributes.get(spans.VERDICT), kind]
     if spans.SLOW in attributes and words == [Verdict.DELIVERED.value, Kind.LATE.value]:
         return SLOW

@@ -31,7 +31,7 @@ def all_sorts() -> Iterator[Closed]:
     refused = replace(settled(heartbeat(), NEAR, Verdict.REJECTED, None), stored=None, replayed=None)
     yield replace(closed(heartbeat(), refused), answer="403: no", node=None, build=None)
     looks = tuple(replace(look, http_version="2") for look in complete_record().looks)
-    yield replace(complete_record(), looks=looks)
+    yield replace(complete_record(), looks=looks * 2)
     yield replace(closed(heartbeat()), answer="HTTP 500", http_version="2")
     yield replace(closed(heartbeat()), remote=True, latency_error_s=0.02, round_trip_s=0.002)
 

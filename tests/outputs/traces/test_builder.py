@@ -95,7 +95,8 @@ def test_each_span_has_its_own_times_and_the_region_of_its_canary():
 def test_the_ids_of_the_spans_are_64_bits_differ_and_stay_the_same():
     """A span that is exported twice would otherwise be there twice."""
     of = complete_record()
-    of = replace(of, looks=of.looks * 2, leaks=(OUTSIDER, NEAR))
+    opposite = tuple(replace(look, found=not look.found) for look in of.looks)
+    of = replace(of, looks=of.looks + opposite, leaks=(OUTSIDER, NEAR))
     ids = [span.context.span_id for span in spans_of(of, DEMO)]
     assert len(ids) == 10
     assert ids == [span.context.span_id for span in spans_of(of, DEMO)]
@@ -109,7 +110,7 @@ def test_two_agents_that_look_up_one_heartbeat_add_spans_with_ids_of_their_own()
     for asker, is_remote in ((NEAR, False), (FAR, True), ("third", True)):
         look = replace(looked(heartbeat(), Oracle.STORED), asker=asker)
         missed = settled(heartbeat(), asker, Verdict.UNDELIVERED, None)
-        of = replace(closed(heartbeat(), missed, looks=(look, look)), remote=is_remote)
+        of = replace(closed(heartbeat(), missed, looks=(replace(look, found=False), look)), remote=is_remote)
         spans = spans_of(of, Author("demo", "laptop", "1.0", f"laptop/{asker}"))
         ids += [span.context.span_id for span in spans]
         instances |= {span.resource.attributes["service.instance.id"] for span in spans}
@@ -192,7 +193,6 @@ def test_a_look_up_has_the_name_and_region_of_the_canary_that_asked():
     assert audit.attributes["canary.asker"] == FAR
     assert audit.resource.attributes["service.name"] == "canary-singapore"
     assert (audit.attributes["canary.failed"], audit.attributes["canary.kind"]) == (True, "lost")
-    assert audit.status.description == "lost: not stored at us-east-2 when asked"
 
 
 def test_an_empty_look_up_is_no_error_if_the_shard_had_not_accepted_the_message():
@@ -201,11 +201,35 @@ def test_an_empty_look_up_is_no_error_if_the_shard_had_not_accepted_the_message(
     assert (audit.status.is_ok, audit.attributes["canary.found"]) == (True, False)
 
 
-def test_of_many_empty_look_ups_only_the_last_is_an_error():
+def red(found) -> list[tuple[str, str]]:
+    return [(span.name, span.attributes["peer.service"]) for span in found[1:] if not span.status.is_ok]
+
+
+def test_a_message_that_no_node_has_stored_is_red_only_at_the_node_that_accepted_it():
+    gone = [replace(settled(heartbeat(), to, Verdict.LOST, None), stored=False) for to in (NEAR, FAR)]
+    of = closed(heartbeat(), *gone, looks=(looked(heartbeat(), Oracle.STORED, found=False),))
+    found = spans_of(of, DEMO)
+    assert red(found) == [("send", "us-east-1")]
+    assert {span.attributes["canary.kind"] for span in found} == {"lost"}
+    elsewhere = replace(looked(heartbeat(), Oracle.STORED), node="us-east-1")
+    assert ("audit stored", "us-east-2") in red(spans_of(replace(of, looks=(elsewhere, *of.looks)), DEMO))
+
+
+def test_repeated_look_ups_are_one_span_unless_the_server_has_spans_below_two_of_them():
+    empty = looked(heartbeat(), Oracle.STORED, found=False)
+    first, second = replace(empty, span_id="a" * 16), replace(empty, span_id="b" * 16)
+    of = closed(heartbeat(), looks=(empty, first, empty, second, replace(empty, found=True)))
+    audits = [span for span in spans_of(of, DEMO) if span.name == "audit stored"]
+    assert [span.attributes.get("canary.lookups") for span in audits] == [3, None, None]
+    assert [f"{span.context.span_id:x}" for span in audits[:2]] == [first.span_id, second.span_id]
+
+
+def test_many_empty_look_ups_are_one_span_from_the_first_to_the_last():
     looks = [replace(looked(heartbeat(), Oracle.STORED, found=False), at=105.2 + one) for one in range(30)]
     gone = [replace(settled(heartbeat(), receiver), stored=False, replayed=False) for receiver in (NEAR, FAR)]
     root, *others = spans_of(closed(heartbeat(), *gone, looks=tuple(looks)), DEMO)
-    assert [span.end_time for span in others if not span.status.is_ok] == [134_200_000_000]
+    audits = [(span.start_time, span.end_time) for span in others if span.name == "audit stored"]
+    assert audits == [(105_000_000_000, 134_200_000_000)]
     assert root.attributes["canary.verdict"] == root.attributes["canary.kind"] == "lost"
     assert root.status.description == "lost: not stored at us-east-2 when asked"
 
@@ -358,7 +382,8 @@ def test_a_result_that_is_found_later_is_summed_up_in_the_first_row():
     looks = (looked(heartbeat(), Oracle.STORED, found=False),)
     gone = tuple(replace(one, stored=False, replayed=False) for one in first.settled)
     root, *_ = spans_of(first, DEMO)
-    summary, audit = spans_since(replace(first, looks=looks, settled=gone, at=115.0), first, DEMO)
+    summary, send, audit = spans_since(replace(first, looks=looks, settled=gone, at=115.0), first, DEMO)
+    assert red([summary, send, audit]) == [("send (lost)", "us-east-1")]
     assert (summary.name, summary.parent, audit.parent) == ("heartbeat (lost)", None, summary.context)
     assert summary.status.description == "lost: not stored at us-east-2 when asked"
     assert dict(summary.attributes) == {
