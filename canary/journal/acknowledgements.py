@@ -1,7 +1,11 @@
 """The notes through which `canary ack` and a running agent exchange open incidents and acknowledgements."""
 
+from collections.abc import Collection
+from operator import attrgetter
+
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from canary.events import Incident
 from canary.events.acknowledgements import Acknowledgement
@@ -11,6 +15,11 @@ from canary.journal.resuming.reserve import ReserveSlot, Slot
 
 NOTE = "fleet.acknowledgement."
 """The id of an acknowledgement is appended to give the name of its note in the journal."""
+
+PAST_NOTE = "acknowledged."
+"""The same for an acknowledgement that the agent needs no more. It is kept for the report of its incident."""
+
+PAST_MAX = 1000
 
 OPEN_NOTE = "fleet.incidents"
 
@@ -54,6 +63,31 @@ def read_open_incidents(journal: Follower, now_wall: float) -> list[NamedInciden
         if incident.id not in listed
     ]
     return of_fleet + [NamedIncident((incident.id,), incident) for incident in own]
+
+
+class _Past(Struct, frozen=True):
+    """An acknowledgement whose large `state` is reduced to the shards."""
+
+    given: Acknowledgement
+    shards: tuple[str, ...]
+
+
+def notes_to_retire(journal: Follower, retired: Collection[Acknowledgement]) -> dict[str, object]:
+    """Return the notes that keep these acknowledgements for reports, and delete all but the last PAST_MAX."""
+    new = {one.id: _Past(replace(one, state=None), one.state.shards) for one in retired if one.state}
+    kept = sorted((journal.notes(PAST_NOTE, _Past) | new).values(), key=attrgetter("given.at_wall"))
+    deleted = {past.given.id: None for past in kept[:-PAST_MAX]}
+    return {PAST_NOTE + name: past for name, past in (new | deleted).items()}
+
+
+def acknowledgements_of(journal: Follower, incident: Incident) -> list[Acknowledgement]:
+    """Return all that were given for an incident, also those that have ended."""
+    present = [*journal.notes(NOTE, Acknowledgement).values(), *reserved_acknowledgements(journal)]
+    found = [one for one in present if one.is_about(incident)]
+    for past in journal.notes(PAST_NOTE, _Past).values():
+        if incident.id in past.given.incidents and not set(past.shards).isdisjoint(incident.shards):
+            found.append(past.given)
+    return found
 
 
 def store_acknowledgement(journal: Follower, acknowledgement: Acknowledgement) -> None:

@@ -13,10 +13,14 @@ import trio
 from msgspec.structs import replace
 
 from canary.events import Change, IncidentChanged, MaintenanceWindow, Rate
+from canary.events.acknowledgements import Acknowledgement
 from canary.journal import follow
+from canary.journal.acknowledgements import NOTE as ACKNOWLEDGEMENT_NOTE
+from canary.journal.acknowledgements import acknowledgements_of, store_acknowledgement
 from canary.journal.maintenance import read_windows
 from canary.journal.resuming.reserve import allocate_reserve
 from canary.journal.resuming.unwritten import UnwrittenEvents
+from canary.outputs.alerts.fleet.acknowledgements import KEPT_S
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink
 from canary.outputs.status.agent_status import AgentStatus
@@ -85,6 +89,15 @@ async def test_an_acknowledgement_outlasts_a_restart_and_ends_for_good_when_the_
             link.handlers()(IncidentChanged(state, Change.UPDATED, "", 0.0))
             await until(lambda: not link.published().acknowledgements)
         assert not link.acknowledgement(incident(), [incident()]).holds_at(time.time())
+
+
+async def test_an_acknowledgement_that_the_agent_needs_no_more_is_kept_for_the_report(journal):
+    old = Acknowledgement("a1", ("i0",), incident(name="i0"), time.time() - 2 * KEPT_S, by="kim")
+    with follow(journal) as follower:
+        store_acknowledgement(follower, old)
+        async with running(journal):
+            await until(lambda: not follower.note_texts(ACKNOWLEDGEMENT_NOTE))
+        assert [one.by for one in acknowledgements_of(follower, incident(name="i0"))] == ["kim"]
 
 
 async def test_an_incident_that_only_a_peer_sees_is_acknowledged_by_its_id(journal):

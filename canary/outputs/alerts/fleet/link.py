@@ -20,6 +20,7 @@ from canary.journal.acknowledgements import (
     OPEN_NOTE,
     NamedIncident,
     OpenIncidents,
+    notes_to_retire,
     reserved_acknowledgements,
 )
 from canary.journal.alert_ids import ALERT_IDS_MAX, ALERT_IDS_NOTE, IdsByOwn
@@ -295,9 +296,11 @@ class FleetLink:
         self._report(tuple(one for one in newest if one and one.holds_at(self.answers.wall())))
         self._acknowledgements.forget_old(filter(None, newest), self.answers.wall())
         known = self._acknowledgements.known
-        changed = {
+        changed: dict[str, object] = {
             NOTE + name: known.get(name) for name in {*known, *stored} if known.get(name) != stored.get(name)
         }
+        if retired := [one for name, one in stored.items() if name not in known]:
+            changed |= await poller.read(partial(notes_to_retire, retired=retired), dict[str, object]())
         await _write(poller, changed)
         await self._store_open(poller, tuple(named))
         await self._store_ids(poller, by_own)
