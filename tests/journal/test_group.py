@@ -77,10 +77,10 @@ def test_one_report_counts_the_deliveries_of_both_agents_once(reported):
     assert report.agents == ("us-east", "singapore")
 
 
-def test_the_timeline_names_the_agent_of_each_alarm_explanation_and_fault(reported):
+def test_the_timeline_names_the_agent_of_each_alarm_and_fault(reported):
     _, report = reported
     assert [lane.name for lane in report.alarms] == ["us-east (singapore)", "us-east (us-east)"]
-    assert [lane.name for lane in report.explained] == ["incident (singapore)", "incident (us-east)"]
+    assert [entry.mark for entry in report.milestones].count("page") == 1
     assert [lane.name for lane in report.agent] == ["stalled (singapore)"]
     assert [trouble.reason for trouble in report.troubles] == ["too little CPU (singapore)"]
     pages = [entry.text for entry in report.story if entry.mark == "page"]

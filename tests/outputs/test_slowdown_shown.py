@@ -66,21 +66,11 @@ def test_the_matrix_of_a_report_has_the_latency_during_and_before_a_slowdown(rep
 
 
 def test_the_report_of_a_slowdown_leads_with_its_latency(report):
-    assert [(fact.value, fact.note) for fact in report.impact()[2:]] == [
-        ("50%", "10 of 20 tests"),
-        ("3.0 s", "usually 4 ms"),
-    ]
     html = render_page(report)
-    assert html.index('class="plot') == html.index('class="plot chart latency')
+    assert "receive 10 of 20 slow: 3.0 s, usually 4 ms" in words_of(html)
+    assert html.index('class="plot chart') == html.index('class="plot chart latency')
     assert "<h3>Availability" not in html
     assert 'class="waterfall failed">\n<p class="fate">SLOW' in html
-
-
-def test_the_worst_and_the_mean_of_a_report_both_include_what_failed_sends_have_prevented(report):
-    rows = (ResultRow(Activity.RECEIVE, RowState.FAILING, 60, 20, kinds=((Kind.UNDELIVERED, 20),)),)
-    measured = (ShardResults("us-east", rows, rows),)
-    loss = replace(incident(), worst=Rate(50, 90), deliveries=Rate(90, 180), measured=measured)
-    assert ("failed at its worst", "56%", "50 of 90 deliveries") in replace(report, incident=loss).impact()
 
 
 def test_the_post_mortem_of_a_slowdown_has_its_row_and_its_links(report):

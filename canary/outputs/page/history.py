@@ -264,7 +264,7 @@ class History:
             steps = tuple(step.counts.step(wall) for wall, step in found)
             builds = tuple(_build_lanes(found, step_s))
             incidents = tuple(self._incidents)
-            agent = ReportTimeline(shown, None)
+            agent = ReportTimeline(shown)
             for event in self._own_faults:
                 agent.observe(event)
             read_from_wall = -inf if self.is_complete else inf

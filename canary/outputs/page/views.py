@@ -284,7 +284,8 @@ class Views:
             follower.limit_time(self._search_s)
             incident = find_incident(follower, IncidentId(arguments.get("id", "")))
             return RenderedPage(
-                render_page(incident_report(follower, incident)).encode(), policy=REPORT_POLICY
+                render_page(incident_report(follower, incident), is_served=True).encode(),
+                policy=REPORT_POLICY,
             )
 
     def _service_levels(self, status: AgentStatus, _: Mapping[str, str]) -> RenderedPage:

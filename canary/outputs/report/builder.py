@@ -15,11 +15,9 @@ from msgspec.structs import replace
 from canary.events import (
     Attached,
     Availability,
-    CanaryName,
     Detached,
     Incident,
     Rate,
-    Route,
     Skipped,
 )
 from canary.functions import TEXT
@@ -70,8 +68,6 @@ Few, because each node words the same error with its own address.
 """
 TEXT_MAX = 100
 """The most letters of such a text."""
-ROUTES_MAX = 10
-"""Routes listed as those that failed most."""
 
 
 class _Texts(Counter[str]):
@@ -134,7 +130,7 @@ class ReportBuilder:
         """For each of these moments with a failure, when the first failed delivery was due."""
         self._watched = {region: WatchedTime() for region in regions or ("",)}
         self._skipped, self._detached, self._attached = _Texts(), _Texts(), 0
-        self._timeline = ReportTimeline(shown, incident.id if incident else None)
+        self._timeline = ReportTimeline(shown)
 
     def observe(self, event: Transition, agent: str = "") -> None:
         """Add an event, such as an alarm or a new connection, to the timeline and the counts of the report.
@@ -230,7 +226,6 @@ class ReportBuilder:
             counted=self._counted,
             incident=self._incident,
             others=tuple(others),
-            explained=timeline.explained.lanes(),
             alarms=timeline.alarms.lanes(),
             nodes=timeline.nodes.lanes(),
             agent=timeline.agent.lanes(),
@@ -293,7 +288,6 @@ class ReportBuilder:
                 answers.add(key[1], number)
         routes, features = self._rates(ROUTE), self._rates(FEATURE)
         names = Counter(name for name, _ in features)
-        worst = sorted(routes.items(), key=lambda item: (-item[1].share, -item[1].total, item[0]))
         return Totals(
             heartbeats=Rate(heartbeats[FAILED,], heartbeats[TOTAL,]),
             deliveries=Rate(
@@ -312,11 +306,6 @@ class ReportBuilder:
             detached=self._detached.top(),
             routes=len(routes),
             steps={key[1]: number for key, number in heartbeats.most_common() if key[0] == STEP},
-            worst_routes=tuple(
-                (Route(CanaryName(sender), CanaryName(receiver)), rate)
-                for (sender, receiver), rate in worst[:ROUTES_MAX]
-                if rate.missed
-            ),
             features=tuple(
                 Feature(literal, rate)
                 for literal, rate in features.items()

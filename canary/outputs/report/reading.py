@@ -3,8 +3,8 @@
 It chooses the time to show, the sums and the examples.
 """
 
-from collections.abc import Iterable
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import islice, product
 
 from msgspec.structs import replace
 
@@ -17,7 +17,9 @@ from canary.events import (
     Skipped,
     Verdict,
 )
+from canary.events.acknowledgements import Acknowledgement
 from canary.functions import TEXT
+from canary.journal.acknowledgements import acknowledgements_of
 from canary.journal.alert_ids import AlertIds
 from canary.journal.availability import stored_plan
 from canary.journal.group import JournalGroup, JournalRecords
@@ -38,19 +40,20 @@ from canary.judge.availability import DeliveryPlan
 from canary.judge.failures import failures
 from canary.outputs.report.builder import ReportBuilder
 from canary.outputs.report.cell_latencies import cells_with_latencies
-from canary.outputs.report.own_shards import own_transitions
+from canary.outputs.report.milestones import Milestones
+from canary.outputs.report.own_shards import Transitions, own_transitions
 from canary.outputs.report.probes import (
     example_probes,
     function_figures,
     functions_sentence,
 )
-from canary.outputs.report.report import ExampleHeartbeat, Report
+from canary.outputs.report.report import ExampleAttempt, ExampleHeartbeat, Report
 from canary.outputs.report.steps import result_delay_s, without_unsettled
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.text import (
     EXAMPLES_MAX,
 )
-from canary.outputs.traces.collected import collected_url
+from canary.outputs.traces.collected import collected_attempt_url, collected_url
 from canary.outputs.traces.links import jaeger_links
 
 MARGIN_S = 60.0
@@ -81,23 +84,56 @@ def incident_report(journal: JournalRecords, incident: Incident) -> Report:
     counted = TimeSpan(incident.onset_wall, end_wall)
     if incident.ended_wall:
         counted = TimeSpan(incident.onset_wall, min(end_wall, incident.ended_wall + LAST_FAILURE_S))
+    shown = _shown_time(journal, incident, end_wall, last_wall)
+    milestones = Milestones(incident)
+    transitions = milestones.observing(own_transitions(journal, incident, shown))
+    report = _read(journal, shown, counted, incident, transitions)
+    attempts = tuple(islice(_attempts(journal, incident), EXAMPLES_MAX))
+    if attempts:  # a heartbeat that worked shows nothing about them
+        report = replace(report, examples=tuple(one for one in report.examples if one.failed))
+    entries = milestones.entries(report.nodes, _acknowledgements(journal, incident))
+    return _with_references(journal, replace(report, milestones=entries, attempts=attempts), incident)
+
+
+def _shown_time(journal: JournalRecords, incident: Incident, end_wall: float, last_wall: float) -> TimeSpan:
+    begin_wall, margin_wall = incident.onset_wall - MARGIN_S, min(end_wall + MARGIN_S, last_wall)
     if incident.function != TEXT:  # its sums are by minute
-        shown_end_wall = max(end_wall, min(end_wall + MARGIN_S, last_wall))
-        shown = TimeSpan(*whole_slots(incident.onset_wall - MARGIN_S, shown_end_wall, MINUTE))
-        return _with_references(journal, _read(journal, shown, counted, incident), incident)
-    begin_wall = incident.onset_wall - MARGIN_S
+        return TimeSpan(*whole_slots(begin_wall, max(end_wall, margin_wall), MINUTE))
     first = next(sums_between(journal, begin_wall, incident.onset_wall, EXACT), None)
     begin_wall = max(begin_wall, (first.begin_wall if first else incident.onset_wall) - 1.0)
     # The end of the incident is shown too, although no heartbeat may have been due since then, and a span is
     # open at its end.
-    shown = TimeSpan(begin_wall, max(end_wall + 1e-3, min(end_wall + MARGIN_S, last_wall)))
-    return _with_references(journal, _read(journal, shown, counted, incident), incident)
+    return TimeSpan(begin_wall, max(end_wall + 1e-3, margin_wall))
+
+
+def _attempts(journal: JournalRecords, incident: Incident) -> Iterator[ExampleAttempt]:
+    for name in incident.examples:
+        if row := journal.attempt(name):
+            yield ExampleAttempt(row.attempt, _web_address(collected_attempt_url(journal, name)))
+
+
+def _web_address(url: str) -> str:
+    return url if url.startswith(("http://", "https://")) else ""  # the journal may hold any text
+
+
+def _acknowledgements(journal: JournalRecords, incident: Incident) -> Iterable[Acknowledgement]:
+    # Each agent has the incident under an id of its own, and a copy of each acknowledgement.
+    seen_by = journal.seen_by(incident.id) if isinstance(journal, JournalGroup) else ()
+    records = [one.incident for one in seen_by] or [incident]
+    found = (
+        acknowledgement
+        for follower, record in product(followers(journal), records)
+        for acknowledgement in acknowledgements_of(follower, record)
+    )
+    return {acknowledgement.id: acknowledgement for acknowledgement in found}.values()
 
 
 def _with_references(journal: JournalRecords, report: Report, incident: Incident) -> Report:
-    is_collected = any(one.url for one in report.examples) or any(one.url for one in report.probes)
+    is_collected = any(
+        one.url for examples in (report.examples, report.probes, report.attempts) for one in examples
+    )
     views = (one.trace_view for one in followers(journal) if is_collected)
-    view = next((view for view in views if view.startswith(("http://", "https://"))), "")
+    view = next(filter(_web_address, views), "")
     search_url, compare_url = jaeger_links(incident, view, journal.fleet)
     alert_id = AlertIds(journal).shown(incident)
     return replace(report, alert_id=alert_id, search_url=search_url, compare_url=compare_url)
@@ -117,7 +153,7 @@ def last_report(journal: JournalRecords, lasted_s: float) -> Report:
 def span_report(journal: JournalRecords, span: TimeSpan) -> Report:
     """Return a report about all heartbeats and incidents in `span`."""
     whole = TimeSpan(*counted_period(journal, span.begin_wall, span.end_wall)[:2])
-    return _read(journal, whole, whole, None)
+    return _read(journal, whole, whole, None, own_transitions(journal, None, whole))
 
 
 def find_incident(journal: JournalRecords, name: IncidentId) -> Incident:
@@ -138,7 +174,13 @@ def _last_wall(journal: JournalRecords) -> float:
     return 0.0 if last_wall is None else last_wall + 1e-3  # a span is open at its end
 
 
-def _read(journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident | None) -> Report:
+def _read(
+    journal: JournalRecords,
+    shown: TimeSpan,
+    counted: TimeSpan,
+    incident: Incident | None,
+    transitions: Transitions,
+) -> Report:
     regions: tuple[str, ...] = ()
     agents: tuple[str, ...] = ()
     if isinstance(journal, JournalGroup):
@@ -149,14 +191,14 @@ def _read(journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident:
         if other.onset_wall < shown.end_wall and (incident is None or other.id != incident.id)
     ]
     if incident and incident.function != TEXT:
-        builder = _count_probes(journal, shown, counted, incident)
+        builder = _count_probes(journal, shown, counted, incident, transitions)
         report = builder.report(journal.fleet, others, [], journal.dropped(), agents)
         return replace(report, probes=example_probes(journal, incident, counted))
     _, _, narrowest_s = counted_period(journal, shown.begin_wall, shown.end_wall)
     plans = _plans(journal, counted.end_wall, incident)
     period_s = max((plan.period_s for plan in plans), default=0.0)
     builder = ReportBuilder(shown, counted, incident, regions, narrowest_s, period_s)
-    for event, agent in own_transitions(journal, incident, shown):
+    for event, agent in transitions:
         builder.observe(event, agent)
     before = TimeSpan(shown.begin_wall, counted.begin_wall)
     after = TimeSpan(counted.end_wall, shown.end_wall)
@@ -182,10 +224,10 @@ def _plans(journal: JournalRecords, wall: float, incident: Incident | None) -> l
 
 
 def _count_probes(
-    journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident
+    journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident, transitions: Transitions
 ) -> ReportBuilder:
     builder = ReportBuilder(shown, counted, incident, narrowest_s=MINUTE)
-    for event, agent in own_transitions(journal, incident, shown):
+    for event, agent in transitions:
         if not isinstance(event, Skipped):
             builder.observe(event, agent)
     for slot_sum in probe_sums_between(journal, shown.begin_wall, shown.end_wall, builder.sum_width_s):
@@ -234,11 +276,7 @@ def _examples_named(journal: JournalRecords, names: Iterable[HeartbeatId]) -> li
 
 
 def _example(journal: JournalRecords, closed: Closed) -> ExampleHeartbeat:
-    # The URL of the trace is empty if it is not a web address.
-    url = collected_url(journal, closed)  # the journal may hold any text
-    return ExampleHeartbeat(
-        closed, bool(failures(closed)), url if url.startswith(("http://", "https://")) else ""
-    )
+    return ExampleHeartbeat(closed, bool(failures(closed)), _web_address(collected_url(journal, closed)))
 
 
 def _is_spotless(closed: Closed) -> bool:

@@ -10,19 +10,9 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import (
-    Activity,
-    Availability,
-    Closed,
-    FailureRecord,
-    Incident,
-    Literal,
-    Rate,
-    ResultRow,
-    Route,
-    RowState,
-)
+from canary.events import Attempted, Availability, Closed, Incident, Literal, Rate
 from canary.functions import TEXT
+from canary.lists import short_list_text
 from canary.outputs.availability import (
     UNWATCHED_MAX,
     share_text,
@@ -30,7 +20,6 @@ from canary.outputs.availability import (
     whole_numbers,
 )
 from canary.outputs.briefing.figures import incident_leading_row, worst_and_mean
-from canary.outputs.briefing.wordings import latency_text
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.log.entries import LogEntry
 from canary.outputs.report.probes import (
@@ -41,13 +30,14 @@ from canary.outputs.report.regions import PairFigures
 from canary.outputs.report.steps import ChartStep, silences
 from canary.outputs.report.timeline import TimelineLane, TimeSpan, Trouble
 from canary.outputs.text import (
-    duration_text,
     percent,
     time_text,
 )
 
-_NO_DELIVERIES = (Activity.CONNECT, Activity.HISTORY)
-"""These can fail while every message arrives."""
+PEAK_SHARE = 0.8
+"""A mean below this part of the worst share is stated beside it."""
+
+TROUBLES_NAMED = 3
 
 
 class ReportCell(Struct, frozen=True):
@@ -102,7 +92,6 @@ class Totals(Struct, frozen=True):
     detached: dict[str, int]
     """Sessions that ended or could not be opened, by reason."""
     routes: int
-    worst_routes: tuple[tuple[Route, Rate], ...]
     features: tuple[Feature, ...]
     steps: dict[str, int] = {}
     """In a report about probes, the steps that failed, with their number."""
@@ -121,11 +110,15 @@ class ExampleHeartbeat(Struct, frozen=True):
         return "failed" if self.failed else "slow" if self.closed.slower_at else "delivered"
 
 
-class ImpactFigure(NamedTuple):
-    """A number in a report for an incident's severity: its name, its value and a detail, all as text.
+class ExampleAttempt(Struct, frozen=True):
+    """A failed connection or read that the report shows as an example. `url` is as for a heartbeat."""
 
-    Example: `lasted`, `1 min`, `22:15:00 to 22:16:00 UTC`.
-    """
+    attempt: Attempted
+    url: str
+
+
+class ImpactFigure(NamedTuple):
+    """A figure at the top of the report about a period, such as `deliveries failed`, `42%`, `50 of 120`."""
 
     name: str
     value: str
@@ -155,7 +148,6 @@ class Report(Struct, frozen=True):
     incident: Incident | None
     others: tuple[Incident, ...]
     """Other incidents in the shown time."""
-    explained: tuple[TimelineLane, ...]
     alarms: tuple[TimelineLane, ...]
     nodes: tuple[TimelineLane, ...]
     agent: tuple[TimelineLane, ...]
@@ -207,6 +199,10 @@ class Report(Struct, frozen=True):
     """Lists the incident's failed traces in Jaeger. Empty if no Jaeger has them."""
     compare_url: str = ""
     """Compares one of them with a healthy one. Or empty."""
+    attempts: tuple[ExampleAttempt, ...] = ()
+    """The examples of the incident that are no heartbeats."""
+    milestones: tuple[LogEntry, ...] = ()
+    """The timeline of the incident, oldest first."""
 
     @property
     def function(self) -> str:
@@ -264,43 +260,16 @@ class Report(Struct, frozen=True):
         """The periods in which no message was due, so that the state of the chat service is unknown."""
         return silences(self.shown, self.steps, self.step_s)
 
+    @property
+    def milestones_s(self) -> float:
+        """The time from the first milestone to the last."""
+        return self.milestones[-1].wall - self.milestones[0].wall if self.milestones else 0.0
+
     def impact(self) -> list[ImpactFigure]:
-        """Return the figures of the incident's severity, such as its duration and the failed deliveries.
-
-        If the report is not about one incident, they are those of the whole period, without a duration.
-        """
-        incident = self.incident
-        if incident and incident.node_ticket:  # no test need have failed
-            return self._duration_figures(incident)
-        row = incident_leading_row(incident) if incident else None
-        if incident and row and row.tests and (row.state is RowState.SLOW or row.activity in _NO_DELIVERIES):
-            missing = _share_figures(incident) if incident.deliveries.missed else []
-            return [
-                *self._duration_figures(incident),
-                *_row_figures(row),
-                *missing,
-                *_lookup_figures(incident),
-            ]
-        if incident and worst_and_mean(incident)[0].total:
-            return [*self._duration_figures(incident), *_share_figures(incident), *_lookup_figures(incident)]
-        # No incident, or none with measured shares.
-        figures = [*self._availability_figures()]
-        heartbeats = self.tried.heartbeats
-        # Heartbeats that were not sent are not among these. So `0% affected` would mislead unless all
-        # deliveries arrived.
-        if heartbeats.missed or (heartbeats.total and self.deliveries.share == 1):
-            sent = f"{heartbeats.missed} of {heartbeats.total} sent"
-            name = "heartbeats affected" if self.function == TEXT else "probes failed"
-            figures.append(ImpactFigure(name, percent(heartbeats.share), sent))
-        if incident is None:
-            return figures
-        return [*self._duration_figures(incident), *figures, *_lookup_figures(incident)]
-
-    def _availability_figures(self) -> Iterator[ImpactFigure]:
+        """Return the figures of a period. Those of an incident are in its briefing."""
         deliveries, shards = self.deliveries, self.availability
         if deliveries.share is None:
-            yield ImpactFigure("availability", share_text(None), "no delivery was measured")
-            return
+            return [ImpactFigure("availability", share_text(None), "no delivery was measured")]
         note = f"on {', '.join(shards)}"
         if len(shards) > 1:
             lowest = min(shards, key=self._share_of)
@@ -308,81 +277,32 @@ class Report(Struct, frozen=True):
                 f"of {len(shards)} shards; {lowest} "
                 f"{share_text(self.shares.get(lowest, shards[lowest].share))}"
             )
-        if self.function != TEXT:
-            yield ImpactFigure(
-                f"availability of {self.function}",
-                share_text(self.share),
-                note + unwatched_text(deliveries),
-            )
-            return
-        yield ImpactFigure("availability", share_text(self.share), note + unwatched_text(deliveries))
         failed, due = whole_numbers(deliveries)
-        yield ImpactFigure("deliveries failed", percent(1 - deliveries.share), f"{failed} of {due}")
+        figures = [
+            ImpactFigure("availability", share_text(self.share), note + unwatched_text(deliveries)),
+            ImpactFigure("deliveries failed", percent(1 - deliveries.share), f"{failed} of {due}"),
+        ]
         if (worst := self.worst_moment) is not None:
-            when = f"at {self._time_text(worst.wall)}"
-            yield ImpactFigure("availability at its worst", share_text(worst.deliveries.share), when)
+            when = f"at {time_text(worst.wall, self.counted.lasted_s)}"
+            figures.append(
+                ImpactFigure("availability at its worst", share_text(worst.deliveries.share), when)
+            )
+        return figures
 
-    def _duration_figures(self, incident: Incident) -> list[ImpactFigure]:
-        began = self._time_text(incident.onset_wall)
-        span = f"since {began}, still open"
-        if incident.ended_wall is not None:
-            span = f"{began.removesuffix(' UTC')} to {self._time_text(incident.ended_wall)}"
-        if incident.recovering:
-            span += ", recovering"
-        lasted_s = incident.duration_s if incident.last_failure_wall else self.counted.lasted_s
-        lasted = ImpactFigure("lasted", duration_text(lasted_s), span)
-        paged_wall, paged = incident.alerted_wall, "ticket" if incident.is_ticket else "paged"
-        if paged_wall is None:
-            return [lasted, ImpactFigure(paged, "no", "during maintenance")]
-        after = duration_text(paged_wall - incident.onset_wall)
-        return [lasted, ImpactFigure(f"{paged} after", after, f"at {self._time_text(paged_wall)}")]
+    def remarks(self) -> list[str]:
+        """Return the sentences that a report adds to the briefing of its incident."""
+        assert self.incident is not None
+        return [*_mean_sentence(self.incident), *self._trouble_sentence()]
 
-    def _time_text(self, wall: float) -> str:
-        return time_text(wall, self.counted.lasted_s)
+    def _trouble_sentence(self) -> Iterator[str]:
+        if self.troubles:
+            reasons = short_list_text([trouble.reason for trouble in self.troubles], TROUBLES_NAMED)
+            yield f"Some tests of this time were not judged, because canary itself had a fault: {reasons}."
 
 
-def course_text(part: FailureRecord) -> str:
-    """Describe one function of an incident.
-
-    An example is `undelivered for 2 min; 67% at its worst, 50% on average; resolved`.
-    """
-    texts = [f"{part.kind_name} for {duration_text(part.duration_s)}"]
-    if part.worst.total:
-        texts.append(f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average")
-    if part.is_failing:
-        texts.append("still failing")
-    else:
-        texts.append("recovering" if part.recovering else "resolved")
-    return "; ".join(texts)
-
-
-def _row_figures(row: ResultRow) -> Iterator[ImpactFigure]:
-    word = "slow" if row.state is RowState.SLOW else "failed"
-    yield ImpactFigure(
-        f"{row.activity.value}: {word}", percent(row.share), f"{row.affected} of {row.tests} tests"
-    )
-    if row.state is RowState.SLOW and row.latency_s is not None:
-        usual = f"usually {latency_text(row.usual_s)}" if row.usual_s else "the usual one was not measured"
-        yield ImpactFigure("their median latency", latency_text(row.latency_s), usual)
-
-
-def _share_figures(incident: Incident) -> list[ImpactFigure]:
-    what = "deliveries" if incident.function == TEXT else f"results of {incident.function}"
-    if incident.users:
-        what = "test clients"
-    worst, mean = worst_and_mean(incident)
-    rates = {"failed at its worst": worst, "failed on average": mean}
-    return [
-        ImpactFigure(name, percent(rate.share), f"{rate.missed} of {rate.total} {what}")
-        for name, rate in rates.items()
-        if rate.total
-    ]
-
-
-def _lookup_figures(incident: Incident) -> list[ImpactFigure]:
-    rates = {"stored": incident.stored, "replayed": incident.replayed}
-    if not (asked := {name: rate for name, rate in rates.items() if rate.total}):
-        return []
-    shares = " / ".join(percent(rate.share) for rate in asked.values())
-    total = max(rate.total for rate in asked.values())
-    return [ImpactFigure(f"not {' / '.join(asked)}", shares, f"of {total} missing live")]
+def _mean_sentence(incident: Incident) -> Iterator[str]:
+    """Yield the mean share of the failed deliveries, if the headline has a peak that is clearly above it."""
+    row, (worst, mean) = incident_leading_row(incident), worst_and_mean(incident)
+    is_peak = incident.has_stopped and row is not None and not row.is_steady
+    if is_peak and mean.missed and mean.share < PEAK_SHARE * worst.share:
+        yield f"From the begin to the end, on average {percent(mean.share)} of the deliveries failed."

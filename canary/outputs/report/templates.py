@@ -25,7 +25,6 @@ TEXT_FUNCTIONS = (
     text.moment_text,
     text.percent,
     text.rate_text,
-    text.statistics_lines,
     text.time_text,
 )
 

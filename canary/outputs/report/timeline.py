@@ -16,18 +16,14 @@ from canary.events import (
     Attached,
     Blind,
     CanaryName,
-    Change,
     ClockWrong,
     Detached,
-    IncidentChanged,
-    IncidentId,
     Kind,
     Stalled,
     Tier,
 )
 from canary.journal import Transition
 from canary.outputs.log.entries import LogBuilder, LogEntry
-from canary.outputs.text import scope_text
 
 STORY_ENTRIES_MAX = 200
 """Log entries that are kept, of the important ones and of the others each: the first and the last half."""
@@ -61,7 +57,7 @@ class Segment(Struct, frozen=True):
     end_wall: float
     text: str
     look: str
-    """How to draw it: `build`, `suspect`, `page`, `ticket`, `unnoticed`, `explained`, or `trouble`."""
+    """How to draw it: `build`, `suspect`, `page`, `ticket` or `trouble`."""
 
 
 class TimelineLane(Struct, frozen=True):
@@ -95,13 +91,12 @@ class ReportTimeline:
     """The timeline of a report for the period `shown`: lanes to draw, and log entries to read.
 
     Pass the events to `observe` in order, and call `finish` after the last one. Include the events from
-    before the period, because they define the state at its beginning. `incident`, if given, gets a lane that
-    shows where the failure occurred, as far as it was known at each time.
+    before the period, because they define the state at its beginning.
     """
 
-    def __init__(self, shown: TimeSpan, incident: IncidentId | None) -> None:
-        self._shown, self._incident = shown, incident
-        self.explained, self.alarms, self.nodes, self.agent = (_Lanes(shown) for _ in range(4))
+    def __init__(self, shown: TimeSpan) -> None:
+        self._shown = shown
+        self.alarms, self.nodes, self.agent = (_Lanes(shown) for _ in range(3))
         self._sessions: dict[CanaryName, str] = {}
         self._builds: dict[str, str] = {}
         self._logs: dict[str, LogBuilder] = {}
@@ -129,8 +124,6 @@ class ReportTimeline:
                 self._detach(event)
             case Alarm():
                 self._alarm(event, agent)
-            case IncidentChanged():
-                self._explain(event, agent)
             case Stalled():
                 self._stall(event, agent)
             case Blind():
@@ -151,7 +144,7 @@ class ReportTimeline:
             self._add(log.flush(), agent)
         for agent in list(self._blind_states):
             self._end_blindness(self._shown.end_wall, agent)
-        for lanes in (self.explained, self.alarms, self.nodes, self.agent):
+        for lanes in (self.alarms, self.nodes, self.agent):
             lanes.finish()
 
     def story(self) -> list[LogEntry]:
@@ -197,17 +190,6 @@ class ReportTimeline:
         if node not in self._sessions.values():
             self.nodes.become(node, wall)
             del self._builds[node]
-
-    def _explain(self, event: IncidentChanged, agent: str) -> None:
-        incident, wall = event.incident, event.at
-        if incident.id != self._incident:
-            return
-        lane = _named("incident", agent)
-        if event.change is Change.OPENED:
-            self.explained.add(lane, incident.onset_wall, wall, "not yet noticed", "unnoticed")
-        resolved = event.change is Change.RESOLVED
-        text = "" if resolved else scope_text(incident.scope, incident.kind, incident.function)
-        self.explained.become(lane, wall, text, "explained")
 
     def _stall(self, event: Stalled, agent: str) -> None:
         if self._shown.holds(event.at):

@@ -22,7 +22,7 @@ from canary.events import (
 )
 from canary.journal import follow, open_journal
 from canary.outputs.briefing import briefing
-from canary.outputs.report.builder import ROUTES_MAX, TEXT_MAX, TEXTS_SHOWN
+from canary.outputs.report.builder import TEXT_MAX, TEXTS_SHOWN
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import (
     MARGIN_S,
@@ -94,50 +94,34 @@ def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margi
     assert report.worst.reach == 0.5
 
 
-def test_the_impact_has_figures_with_their_notes():
+def test_the_impact_of_a_period_has_figures_with_their_notes():
     facts = {fact.name: (fact.value, fact.note) for fact in plain_outage_report().impact()}
     assert facts == {
-        "lasted": ("1 min", "22:15:00 to 22:16:00 UTC"),
-        "paged after": ("4 s", "at 22:15:04 UTC"),
         "availability": ("58%", "on us-east"),
         "deliveries failed": ("42%", "50 of 120"),
-        "heartbeats affected": ("83%", "50 of 60 sent"),
         "availability at its worst": ("50%", "at 22:15:00 UTC"),
-        "not stored / replayed": ("0% / 0%", "of 16 missing live"),
     }
-
-
-def test_the_impact_has_separate_rates_for_the_store_and_the_replay():
-    report = plain_outage_report()
-    for stored, replayed, found in (
-        (Rate(4, 16), Rate(16, 20), ("not stored / replayed", "25% / 80%", "of 20 missing live")),
-        (Rate(4, 16), Rate(0, 0), ("not stored", "25%", "of 16 missing live")),
-        (Rate(0, 0), Rate(4, 16), ("not replayed", "25%", "of 16 missing live")),
-    ):
-        looked_up = replace(report.incident, stored=stored, replayed=replayed)
-        assert replace(report, incident=looked_up).impact()[-1] == found
-    without = replace(report.incident, stored=Rate(0, 0), replayed=Rate(0, 0))
-    assert replace(report, incident=without).impact()[-1].name == "heartbeats affected"
 
 
 def test_an_incident_during_maintenance_is_reported_as_not_paged(tmp_path):
     silent_outage = [silent(event) if isinstance(event, IncidentChanged) else event for event in outage()]
     with journal_of(tmp_path, [maintenance(at=95.0), *silent_outage]) as journal:
         report = incident_report(journal, journal.incidents()[-1])
-    assert report.impact()[1] == ("paged", "no", "during maintenance")
+    assert "page" not in [entry.mark for entry in report.milestones]
     assert ", during maintenance. " in report.headline
     assert [entry.text for entry in report.story if entry.mark == "planned"] == [
         "Maintenance of us-east until 22:44:50 UTC, no alerts: new disks"
     ]
     page = render_page(report)
-    assert "no alert, because it began during maintenance" in page
+    assert "No alert was sent, because it began during maintenance" in page
     assert "the dashed line is the page" not in page
 
 
-def test_an_incident_that_outlasted_its_maintenance_was_paged_at_the_end_of_it():
-    report = plain_outage_report()
-    late = replace(report.incident, paged_wall=report.incident.onset_wall + 30.0)
-    assert replace(report, incident=late).impact()[1] == ("paged after", "30 s", "at 22:15:30 UTC")
+def test_an_incident_that_outlasted_its_maintenance_was_paged_at_the_end_of_it(tmp_path):
+    late = replace(incident(resolved=True), paged_wall=WALL_OFFSET_S + 130.0)
+    with journal_of(tmp_path, outage()) as journal:
+        milestones = incident_report(journal, late).milestones
+    assert [entry.wall for entry in milestones if entry.mark == "page"] == [late.paged_wall]
 
 
 def test_a_heartbeat_that_was_closed_again_counts_once_as_known_last(tmp_path):
@@ -282,17 +266,6 @@ def test_a_delivery_without_a_verdict_is_judged_by_its_flags():
     twice = replace(void, flags=frozenset({Flag.DUPLICATED, Flag.CORRUPTED}))
     tried = built(closed(of, void, twice), shown=200.0, counted=(0, 200)).tried
     assert (tried.deliveries, tried.unjudged) == (Rate(1, 1), 1)
-
-
-def test_the_worst_routes_come_first_and_good_ones_are_left_out():
-    names = [f"receiver-{number:02}" for number in range(ROUTES_MAX + 3)]
-    good = [closed(of := heartbeat(seq, 3.0), settled(of, FAR)) for seq in (3, 4)]
-    half = closed(of := heartbeat(5, 5.0), settled(of, CanaryName(names[0])))
-    tried = built(lost(1, *names), lost(2, names[-1]), half, *good).tried
-    assert tried.routes == len(names) + 1
-    assert [route.receiver for route, _ in tried.worst_routes] == [names[-1], *names[1:ROUTES_MAX]]
-    everything = built(half, *good, lost(6, names[0])).tried.worst_routes
-    assert [(route.receiver, rate) for route, rate in everything] == [(names[0], Rate(1, 2))]
 
 
 def test_rare_answers_are_counted_together_and_long_ones_cut_off():
@@ -444,7 +417,7 @@ def test_an_open_incident_ends_with_the_journal(tmp_path):
     assert (report.counted.end_wall, report.shown.end_wall) == (at(130), at(130))
     assert report.shown.begin_wall == at(99)
     assert briefing(report.incident).headline in report.headline
-    assert report.impact()[0] == ("lasted", "30 s", "since 22:15:00 UTC, still open")
+    assert [entry.mark for entry in report.milestones] == ["begin", "page"]
 
 
 def test_an_incident_without_heartbeats_in_the_journal_is_reported(tmp_path):

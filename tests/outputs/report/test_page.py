@@ -6,12 +6,29 @@ from textwrap import fill
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Availability, Detached, Excuse, Rate, Recovering, Skipped, Stalled, Verdict
+from canary.events import (
+    Activity,
+    Attempted,
+    Availability,
+    Detached,
+    Excuse,
+    HeartbeatId,
+    Kind,
+    Operation,
+    Rate,
+    ResultRow,
+    RowState,
+    ShardResults,
+    Skipped,
+    Stalled,
+    Verdict,
+)
 from canary.journal import follow
 from canary.outputs.briefing import briefing
 from canary.outputs.report.page import render_page
+from canary.outputs.report.postmortem import render_postmortem
 from canary.outputs.report.reading import incident_report, last_report
-from canary.outputs.report.report import ExampleHeartbeat
+from canary.outputs.report.report import ExampleHeartbeat, Feature
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -63,24 +80,57 @@ def test_the_incident_is_tinted_and_its_page_has_a_line():
     assert '<i class="paged" style="left:50.0%">' in page
 
 
-def test_an_incident_lasts_to_its_last_failure_and_has_its_worst_and_mean_share(tmp_path):
-    whole = replace(
-        incident(), last_failure_wall=WALL_OFFSET_S + 149.0, worst=Rate(2, 3), deliveries=Rate(50, 100)
+@pytest.mark.parametrize("is_steady", [True, False])
+def test_an_incident_has_one_count_and_a_mean_only_if_that_is_far_below_its_peak(tmp_path, is_steady):
+    row = ResultRow(
+        Activity.RECEIVE, RowState.FAILING, 30, 20, kinds=((Kind.UNDELIVERED, 20),), is_steady=is_steady
     )
-    whole = replace(whole, recovering=Recovering(whole.last_failure_wall, WALL_OFFSET_S + 269.0))
-    whole = replace(whole, parts=(whole, replace(whole, function="edit", recovering=None)))
+    whole = replace(
+        incident(resolved=True),
+        last_failure_wall=WALL_OFFSET_S + 149.0,
+        worst=Rate(21, 31),
+        deliveries=Rate(50, 100),
+        measured=(ShardResults("us-east", (row,), (row,)),),
+    )
     with follow(outage_journal(tmp_path)) as journal:
         report = incident_report(journal, whole)
-    facts = {fact.name: fact.value for fact in report.impact()}
-    assert [facts[name] for name in ("lasted", "failed at its worst", "failed on average")] == [
-        "49 s",
-        "67%",
-        "50%",
-    ]
     assert report.deliveries == Availability(50, 50)
+    without_tooltips = re.sub("<title>.*?</title>", "", render_page(report))
+    for said in (words_of(without_tooltips), render_postmortem(report)):
+        assert re.findall(r"\b\d+(?: of |/)\d+\b(?! faster)", said.partition("Example traces")[0]) == [
+            "20 of 30"
+        ]
+        assert ("on average 50% of the deliveries failed" in said) is not is_steady
+
+
+def test_an_incident_of_reads_has_its_failed_read_and_no_chart_of_deliveries_that_worked(tmp_path):
+    read = Attempted(
+        HeartbeatId("e1.a.read-1"), Operation.READ, FAR, "", "us-east", "n2", 101, 102, "HTTP 503"
+    )
+    about = replace(incident(resolved=True), kind=Kind.UNREADABLE, examples=(read.id,))
+    with journal_of(
+        tmp_path, [read, *(closed(heartbeat(seq, float(seq))) for seq in range(90, 170))]
+    ) as journal:
+        report = incident_report(journal, about)
     said = words_of(render_page(report))
-    assert "RECOVERING" in said
-    assert "edit undelivered for 49 s; 67% at its worst, 50% on average; still failing" in said
+    assert "FAILED read: HTTP 503" in said
+    assert not [words for words in ("Availability", "between nodes Of", "DELIVERED") if words in said]
+    assert f"canary trace {read.id}" in render_postmortem(report)
+
+
+def test_a_period_lists_only_attributes_that_separate_its_failures():
+    shares = {("channel", "a"): 20, ("channel", "b"): 24, ("size", "large"): 40, ("size", "small"): 4}
+    report = built(closed(heartbeat(1, 1.0)))
+    features = tuple(Feature(literal, Rate(missed, 100)) for literal, missed in shares.items())
+    said = words_of(render_page(replace(report, tried=replace(report.tried, features=features))))
+    assert re.findall(r"\((\d+)/100\)", said) == ["40", "4"]
+
+
+def test_only_a_served_page_links_to_the_live_page_and_to_other_incidents():
+    report = replace(plain_outage_report(), others=(incident(name="i2"),))
+    for link in ('<a href="./">Live page</a>', '<a href="incident?id=i2">'):
+        assert link in render_page(report, is_served=True)
+        assert link not in render_page(report)
 
 
 def test_a_failed_and_a_delivered_heartbeat_are_drawn_span_by_span(tmp_path):
@@ -160,13 +210,10 @@ def test_the_page_shows_what_happened_and_the_evidence():
     said = words_of(render_page(plain_outage_report()))
     for words in (
         briefing(incident(resolved=True)).headline,
-        "missing inside 100% (16/16), outside 0% (0/56)",
         "PAGE undelivered",
-        "undelivered 50",
         "the share that arrived intact and by the deadline",
         "✕ 17% 4 ms",
-        "messages received on another node 83% (50/60)",
-        "us-east-1-a → us-east-2-a 83% (50/60)",
+        "us-east-2 got build local-fanout, in place of good-1",
         "UNDELIVERED messages do not arrive live",
         "1 test client attached to us-east-2 (local-fanout, was good-1)",
     ):

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from canary.events import Blind, Change, ClockWrong, Detached, Event, IncidentId, Stalled, Tier
+from canary.events import Blind, Change, ClockWrong, Detached, Event, Stalled, Tier
 from canary.outputs.report.timeline import STORY_ENTRIES_MAX, TROUBLES_MAX, ReportTimeline, TimeSpan, Trouble
 from tests.outputs.records import FAR, NEAR, alarm, incident_changed
 from tests.outputs.report.outages import at, attached, built, outage_report, plain_outage_report
@@ -17,17 +17,13 @@ def test_a_nodes_lane_has_a_gap_while_no_canary_had_a_session():
     assert lanes["us-east-2"] == [(at(40), at(95), "good-1"), (at(98), at(220), "local-fanout")]
 
 
-def test_alarms_and_explanations_have_lanes_and_the_time_before_the_page_is_one():
+def test_the_alarms_of_a_shard_have_a_lane():
     report = plain_outage_report()
-    (shard,), (told,) = report.alarms, report.explained
+    (shard,) = report.alarms
     assert [(s.begin_wall, s.text) for s in shard.segments] == [
         (at(102), "SUSPECT undelivered"),
         (at(104), "PAGE undelivered"),
     ]
-    unnoticed, explained = told.segments
-    assert (unnoticed.begin_wall, unnoticed.end_wall, unnoticed.text) == (at(100), at(104), "not yet noticed")
-    assert explained.text == "messages accepted on build local-fanout and received on another node"
-    assert explained.end_wall == at(160)
 
 
 def test_a_session_that_is_renewed_on_the_same_node_is_not_in_the_timeline():
@@ -77,7 +73,7 @@ def test_a_long_log_keeps_its_beginning_and_its_end_and_counts_the_rest(tmp_path
 
 
 def timeline_of(*events: Event) -> ReportTimeline:
-    timeline = ReportTimeline(TimeSpan(0.0, 400.0), IncidentId("i1"))
+    timeline = ReportTimeline(TimeSpan(0.0, 400.0))
     for event in events:
         timeline.observe(event)
     timeline.finish()
@@ -125,21 +121,6 @@ def test_an_alarm_is_drawn_from_its_first_tier_to_its_end_or_that_of_the_chart()
     }
     (lane,) = timeline.alarms.lanes()
     assert [segment.look for segment in lane.segments] == ["suspect", "page", "suspect"]
-
-
-def test_only_the_incident_of_the_report_is_explained():
-    opened = incident_changed(Change.OPENED, 104.0)
-    opened = replace(opened, incident=replace(opened.incident, onset_wall=100.0))
-    updated = replace(opened, change=Change.UPDATED, at=120.0)
-    what = "messages accepted on build local-fanout and received on another node"
-    assert drawn(timeline_of(opened, updated).explained) == {
-        "incident": [(100.0, 104.0, "not yet noticed"), (104.0, 400.0, what)]
-    }
-    other = ReportTimeline(TimeSpan(0.0, 400.0), IncidentId("i2"))
-    other.observe(opened)
-    other.finish()
-    assert not other.explained.lanes()
-    assert [entry.mark for entry in other.story()] == ["incident"]
 
 
 def test_blindness_counts_only_within_the_shown_time_and_lasts_if_it_does_not_end():
@@ -193,7 +174,7 @@ def test_the_log_has_alarms_and_other_entries_in_the_order_of_time():
 
 def test_each_of_two_agents_has_lanes_log_entries_and_faults_of_its_own():
     why = "no network"
-    timeline = ReportTimeline(TimeSpan(0.0, 400.0), IncidentId("i1"))
+    timeline = ReportTimeline(TimeSpan(0.0, 400.0))
     for event, later_s in (
         (Stalled(100.0, 10.0, why), 1.0),
         (alarm(at=104.0), 1.0),
@@ -218,7 +199,6 @@ def test_each_of_two_agents_has_lanes_log_entries_and_faults_of_its_own():
         "stalled (eu)": [(90.0, 100.0, why)],
         "stalled (us)": [(91.0, 101.0, why)],
     }
-    assert drawn(timeline.explained).keys() == {"incident (eu)", "incident (us)"}
     assert timeline.blind_s == 30.0 + 210.0
     assert [(entry.wall, entry.mark, entry.text[-4:]) for entry in timeline.story()] == [
         *((100.0, "agent", "(eu)"), (101.0, "agent", "(us)")),

@@ -104,7 +104,7 @@ def read_journal(journal: Path) -> list[Stored]:
 
 
 def worst_below_mean(stored: Stored) -> Iterator[str]:
-    in_report = share_in(stored.report, "at its worst"), share_in(stored.report, "on average")
+    in_report = share_in(stored.report, "up to"), share_in(stored.report, "on average")
     in_json = _share(stored.fields["worst"]), _share(stored.fields["deliveries"])
     for surface, (worst, mean) in ("report", in_report), ("JSON", in_json):
         if worst is not None and mean is not None and worst < mean:
@@ -119,7 +119,7 @@ def differences_from_journal(resolved: Message, stored: Stored) -> Iterator[str]
         if abs(resolved.wall(name) - stored.fields[f"{name}_wall"]) > 1:
             yield f"{resolved} and the JSON differ in `{name}`"
     if _is_only_about_loss(resolved):
-        shares = {"report": share_in(stored.report, "at its worst"), "JSON": _share(stored.fields["worst"])}
+        shares = {"report": share_in(stored.report), "JSON": _share(stored.fields["worst"])}
         for surface, worst in shares.items():
             if worst is not None and abs(worst - resolved.share) > ROUNDING:
                 yield f"{resolved} has {resolved.share:.0%} at worst, and the {surface} {worst:.0%}"
