@@ -44,7 +44,7 @@ def test_the_exit_code_is_the_result_in_every_format(place, objectives, code, he
     assert headline in page.stderr
     assert headline in words_of((place / "report.html").read_text())
     assert headline in markdown.stdout
-    assert "| i1 | undelivered | us-east | 2023-11-14 22:15:00 UTC | 4 s | 1 min |" in markdown.stdout
+    assert "did not arrive, from 2023-11-14 22:15:00 UTC for 1 min. | 4 s | 1 min |" in markdown.stdout
     (level,) = data.json["service_levels"]["levels"]
     assert level["uptime"]["availability"] == pytest.approx(390 / 440)
 

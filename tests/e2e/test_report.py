@@ -66,6 +66,8 @@ def test_a_month_with_all_functions_is_two_screens_and_its_verdict_is_on_the_fir
     chromium.open(tmp_path / "report.html", *PHONE)
     chromium.evaluate(UNFOLD)
     assert chromium.evaluate("document.documentElement.scrollWidth") <= PHONE[0]
+    cut = "[...document.querySelectorAll('.wide:has(.figures)')].filter(e => e.scrollWidth > e.clientWidth)"
+    assert chromium.evaluate(f"{cut}.length") == 0
 
 
 def test_the_page_draws_every_section(chromium, page):

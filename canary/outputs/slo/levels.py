@@ -11,9 +11,12 @@ from math import ceil, inf, log
 from time import gmtime, strftime
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from canary.config import Objectives
 from canary.config.objectives import objective_for
 from canary.events import Incident
+from canary.functions import TEXT
 from canary.journal.group import JournalGroup, JournalRecords
 from canary.journal.sums import LATENCY_STEP, LatencyHistogram, Stretch, SumKey, latency_bucket
 from canary.journal.sums.reading import incomplete_before
@@ -21,9 +24,11 @@ from canary.journal.sums.runs import WatchedFunction
 from canary.journal.sums.stretches import between, common, without
 from canary.journal.sums.sum import length_s
 from canary.journal.sums.weighing import down_s, share_of_time
+from canary.outputs.briefing import briefing
 from canary.outputs.briefing.figures import worst_and_mean
+from canary.outputs.briefing.wordings import sentences
 from canary.outputs.functions import rank_of
-from canary.outputs.report.timeline import TimeSpan
+from canary.outputs.slo.failed_reads import HISTORY, beyond, failed_reads
 from canary.outputs.slo.period import Period
 from canary.outputs.slo.records import (
     BuildLatency,
@@ -70,36 +75,42 @@ def level_report(
     span = period.span
     reading = PeriodSums(journal, span, list(expected), only, stored_only)
     complete_wall = incomplete_before(journal) or -inf
+    failures = [
+        incident
+        for incident in journal.incidents(since_wall=span.begin_wall)
+        if (not only or any(shard in only for shard in incident.shards))
+        and not incident.is_about_setup
+        and incident.onset_wall < span.end_wall
+        and (incident.ended_wall or inf) >= span.begin_wall
+    ]
     levels = []
     for subject in sorted(reading.sums, key=lambda subject: (subject.shard, rank_of(subject.function))):
-        times = reading.times_of(subject)
-        if times.regular or times.planned or subject.shard in only:
-            objective = objective_for(objectives, subject.shard, subject.function)
-            levels.append(_level(subject, reading.sums[subject], times, span, objective, complete_wall))
-
-    incidents = []
-    for incident in journal.incidents(since_wall=span.begin_wall):
-        is_wanted = not only or any(shard in only for shard in incident.shards)
-        if (
-            is_wanted
-            and not incident.is_about_setup
-            and incident.onset_wall < span.end_wall
-            and (incident.ended_wall or inf) >= span.begin_wall
-        ):
-            incidents.append(_incident_times(incident))
+        sums, times = reading.sums[subject], reading.times_of(subject)
+        if not (times.regular or times.planned or subject.shard in only):
+            continue
+        if subject.function == HISTORY:
+            for measurements in (sums.regular, sums.planned):
+                measurements.add_failed_reads(failed_reads(failures, subject.shard))
+        objective = objective_for(objectives, subject.shard, subject.function)
+        level = _level(subject, sums, times, period, objective, complete_wall)
+        if subject.function == TEXT and WatchedFunction(subject.shard, HISTORY) not in reading.sums:
+            reads = beyond(failed_reads(failures, subject.shard), ())
+            level = replace(level, unread_s=down_s(reads, common(times.regular, times.watched)))
+        levels.append(level)
 
     result = ObjectiveResult.worst(level.result for level in levels)
     if objectives.is_set and not levels:
         result = ObjectiveResult.UNKNOWN
     agents = tuple(dict.fromkeys(journal.names)) if isinstance(journal, JournalGroup) else ()
-    return LevelReport(journal.fleet, period.title, span, result, tuple(levels), tuple(incidents), agents)
+    incidents = tuple(map(_incident_times, failures))
+    return LevelReport(journal.fleet, period.title, span, result, tuple(levels), incidents, agents)
 
 
 def _level(
     subject: WatchedFunction,
     sums: LevelSums,
     times: LevelTimes,
-    span: TimeSpan,
+    period: Period,
     objective: Objectives,
     complete_wall: float,
 ) -> ServiceLevel:
@@ -107,6 +118,7 @@ def _level(
 
     Before the Unix time `complete_wall`, the journal's sums lack heartbeats.
     """
+    span = period.span
     end_day = ceil(span.end_wall / DAY_S)
     first_day = max(int(span.begin_wall // DAY_S), end_day - DAYS_MAX)
     days = []
@@ -137,7 +149,9 @@ def _level(
     gaps = _region_gaps(times.regular, times)
     is_watched = _is_watched(uptime, tally, gaps, objective)
     is_incomplete = span.begin_wall < complete_wall
-    budgets = _budgets(objective, uptime, tally, is_watched and not is_incomplete)
+    is_in_service = any(last >= span.end_wall for _, last in (*times.regular, *times.planned))
+    remaining_s = period.remaining_s if is_in_service else 0.0
+    budgets = _budgets(objective, uptime, tally, is_watched and not is_incomplete, remaining_s)
     pairs = _latency_by(lambda key: (key.sender_region, key.receiver_region), sums.regular, tally, uptime)
     builds = _latency_by(lambda key: key.build, sums.regular, tally, uptime)
     return ServiceLevel(
@@ -207,19 +221,22 @@ def _result(budgets: Iterable[ErrorBudget | None]) -> ObjectiveResult:
 
 
 def _budgets(
-    objective: Objectives, uptime: Uptime, tally: DeliveryTally, is_known: bool
+    objective: Objectives, uptime: Uptime, tally: DeliveryTally, is_known: bool, remaining_s: float = 0.0
 ) -> tuple[ErrorBudget | None, ErrorBudget | None]:
     """Return the budgets of availability and latency.
 
-    Without `is_known`, an objective that was reached is not `kept`.
+    Without `is_known`, an objective that was reached is not `kept`. `remaining_s` of the period are still
+    to come.
     """
     availability_budget = None
     if objective.availability:
-        availability_budget = _budget(objective.availability, uptime.availability, uptime, is_known)
+        availability_budget = _budget(
+            objective.availability, uptime.availability, uptime, is_known, remaining_s
+        )
     latency_budget = None
     if objective.latency_s:
         fast_share = _fast_share(tally, objective.latency_s, objective.latency_share)
-        latency_budget = _budget(objective.latency_share, fast_share, uptime, is_known)
+        latency_budget = _budget(objective.latency_share, fast_share, uptime, is_known, remaining_s)
     return availability_budget, latency_budget
 
 
@@ -227,10 +244,13 @@ def _reaches(share: float, goal: float) -> bool:
     return round(share, 12) >= goal  # the sums are floats
 
 
-def _budget(goal: float, reached: float | None, uptime: Uptime, is_known: bool) -> ErrorBudget:
+def _budget(
+    goal: float, reached: float | None, uptime: Uptime, is_known: bool, remaining_s: float
+) -> ErrorBudget:
     allowed_s = (1 - goal) * uptime.watched_s
+    period_allowed_s = (1 - goal) * (uptime.lasted_s + remaining_s)
     if reached is None:
-        return ErrorBudget(goal, None, ObjectiveResult.UNKNOWN, allowed_s, None, None)
+        return ErrorBudget(goal, None, ObjectiveResult.UNKNOWN, allowed_s, None, None, period_allowed_s)
     if not _reaches(reached, goal):
         result = ObjectiveResult.MISSED
     elif is_known:
@@ -238,7 +258,9 @@ def _budget(goal: float, reached: float | None, uptime: Uptime, is_known: bool) 
     else:
         result = ObjectiveResult.UNKNOWN
     used_share = (1 - reached) / (1 - goal)
-    return ErrorBudget(goal, reached, result, allowed_s, used_share, (1 - used_share) * allowed_s)
+    return ErrorBudget(
+        goal, reached, result, allowed_s, used_share, (1 - used_share) * allowed_s, period_allowed_s
+    )
 
 
 def _fast_share(tally: DeliveryTally, limit_s: float, goal: float) -> float | None:
@@ -297,6 +319,7 @@ def _incident_times(incident: Incident) -> IncidentTimes:
         return None if wall is None else wall - incident.onset_wall
 
     worst, mean = worst_and_mean(incident)
+    brief = briefing(incident, DAY_S)
     return IncidentTimes(
         incident.id,
         incident.kind,
@@ -311,4 +334,5 @@ def _incident_times(incident: Incident) -> IncidentTimes:
         worst.share if worst.total else None,
         mean.share if mean.total else None,
         incident.recovering is not None,
+        sentences(f"{brief.headline}.", brief.before),
     )

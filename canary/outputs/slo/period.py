@@ -11,6 +11,8 @@ from canary.outputs.text import DAY_S, duration_text
 class Period(NamedTuple):
     title: str
     span: TimeSpan
+    remaining_s: float = 0.0
+    """The part of a month or a day that is still to come. It follows `span`."""
 
 
 def month_period(text: str, now_wall: float) -> Period:
@@ -30,7 +32,7 @@ def month_period(text: str, now_wall: float) -> Period:
     if begin.timestamp() >= now_wall:
         raise ValueError(f'{begin:%B %Y} has not begun; give an earlier month, or "last"')
     title = f"{begin:%B %Y}{' so far' if now_wall < end_wall else ''}"
-    return Period(title, TimeSpan(begin.timestamp(), min(end_wall, now_wall)))
+    return Period(title, TimeSpan(begin.timestamp(), min(end_wall, now_wall)), max(0.0, end_wall - now_wall))
 
 
 def recent_period(lasted_s: float, now_wall: float) -> Period:
@@ -40,4 +42,5 @@ def recent_period(lasted_s: float, now_wall: float) -> Period:
 
 def recent_days(days: int, now_wall: float) -> Period:
     """Return the period of today and the whole days before it."""
-    return Period(f"the last {days} days", TimeSpan((now_wall // DAY_S - days + 1) * DAY_S, now_wall))
+    end_wall = (now_wall // DAY_S + 1) * DAY_S
+    return Period(f"the last {days} days", TimeSpan(end_wall - days * DAY_S, now_wall), end_wall - now_wall)

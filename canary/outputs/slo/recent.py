@@ -95,7 +95,7 @@ class RecentLevels:
 
     def page(self, status: AgentStatus) -> str:
         """Return the whole report as HTML. Raises JournalError."""
-        return render_page(self._read(status).report)
+        return render_page(self._read(status).report, is_served=True)
 
     def badge(self, status: AgentStatus, shard: str = "", function: str = "") -> str:
         """Return the badge of one shard and function as SVG.

@@ -53,6 +53,12 @@ class ErrorBudget(Struct, frozen=True):
     """Above 1 if the objective was missed."""
     left_s: float | None
     """Negative if the objective was missed."""
+    period_allowed_s: float = 0.0
+    """What may fail in the whole period, also in its time that was not watched or is still to come."""
+
+    @property
+    def used_s(self) -> float | None:
+        return None if self.used_share is None else self.used_share * self.allowed_s
 
 
 class Latency(Struct, frozen=True):
@@ -127,6 +133,8 @@ class ServiceLevel(Struct, frozen=True):
 
     It counts in no other field.
     """
+    unread_s: float = 0.0
+    """For text messages: the time down of history reads, if the function `history` is not probed."""
 
     @property
     def is_empty(self) -> bool:
@@ -156,6 +164,8 @@ class IncidentTimes(Struct, frozen=True):
     """The largest share of the deliveries that failed at one time."""
     mean_share: float | None = None
     is_recovering: bool = False
+    summary: str = ""
+    """What failed, where, from when and for how long, in the words of its alert."""
 
 
 class LevelReport(Struct, frozen=True):

@@ -11,14 +11,16 @@ from canary.outputs.report.postmortem import markdown_text
 from canary.outputs.report.templates import template
 from canary.outputs.slo.records import Day, IncidentTimes, LevelReport, ObjectiveResult, ServiceLevel
 from canary.outputs.slo.words import (
+    BUDGET_NOTE,
+    budget_text,
     day_text,
     goal_text,
     grids,
     headline,
+    incident_grid,
     level_share_text,
     minutes_text,
     notes_of,
-    short_incident_grid,
 )
 from canary.outputs.text import moment_text
 
@@ -52,20 +54,26 @@ class _Fold(NamedTuple):
     levels: list[ServiceLevel]
 
 
-def render_page(report: LevelReport) -> str:
-    """Return one HTML page that loads and runs nothing."""
+def render_page(report: LevelReport, *, is_served: bool = False) -> str:
+    """Return one HTML page that loads and runs nothing.
+
+    A page that `is_served` by an agent links to the live page and to the incidents.
+    """
     return template("slo/page.html.jinja").render(
-        report=report, headline=headline(report), sections=render_sections(report)
+        report=report, headline=headline(report), sections=render_sections(report, is_served=is_served)
     )
 
 
-def render_sections(report: LevelReport) -> Markup:
+def render_sections(report: LevelReport, *, is_served: bool = False) -> Markup:
     """Return the header, the rows and the folded tables, for a page that includes `slo/style.css`."""
     texts = [level for level in report.levels if level.function == TEXT]
     functions, folds = _sort_functions([level for level in report.levels if level.function != TEXT])
-    incidents = short_incident_grid(report, _gravest(report.incidents))
+    incidents = incident_grid(report, _gravest(report.incidents))
+    tables = [grid for grid in grids(report) if grid != incidents]
     return Markup(
-        _macros().sections(report, headline(report), [*texts, *functions], folds, incidents, grids(report))
+        _macros().sections(
+            report, headline(report), [*texts, *functions], folds, incidents, tables, is_served
+        )
     )
 
 
@@ -160,6 +168,8 @@ def short_result(levels: Sequence[ServiceLevel], failing: Failing) -> tuple[str,
 def _macros() -> Any:
     """Return the macros of `parts.html.jinja` as the attributes of an object."""
     functions = {
+        "BUDGET_NOTE": BUDGET_NOTE,
+        "budget_text": budget_text,
         "day_text": day_text,
         "goal_text": goal_text,
         "level_share_text": level_share_text,

@@ -12,6 +12,7 @@ from canary.events import Availability
 from canary.journal.sums import LatencyHistogram, Stretch, Sum, SumKey
 from canary.journal.sums.sum import Down
 from canary.journal.sums.weighing import delivery_weights_s, extend_down, slot_wall_of, stretches_of
+from canary.outputs.slo.failed_reads import beyond
 from canary.outputs.text import DAY_S
 
 WEIGHTS_PER_S = 1_000_000
@@ -98,6 +99,10 @@ class Measurements:
             self.days[int(slot_sum.begin_wall // DAY_S)][slot_sum.key].add(slot_sum, delivery_s)
             self.measured[slot_sum.key.receiver_region] += stretches_of(slot_sum)
         extend_down(self._down, sums)
+
+    def add_failed_reads(self, reads: Sequence[Down]) -> None:
+        """Count these times as down, as far as no probe shows them. Call this before you read `down`."""
+        self._down += list(beyond(reads, self._down))
 
     @cached_property
     def down(self) -> dict[int, list[Down]]:

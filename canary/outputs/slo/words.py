@@ -9,7 +9,6 @@ from statistics import median
 from typing import NamedTuple
 
 from canary.functions import TEXT
-from canary.outputs.functions import few_names_text
 from canary.outputs.slo.records import (
     Day,
     ErrorBudget,
@@ -19,10 +18,15 @@ from canary.outputs.slo.records import (
     ObjectiveResult,
     ServiceLevel,
 )
-from canary.outputs.text import duration_text, moment_text, percent
+from canary.outputs.text import duration_text
 
 NOTHING = "\u2013"
 """Stands in a table for a figure that does not exist."""
+
+BUDGET_NOTE = (
+    "The budget is the time that may fail, or be slow, in the whole period. "
+    "An objective is judged by the time that was watched so far."
+)
 
 
 class ReportTable(NamedTuple):
@@ -34,6 +38,8 @@ class ReportTable(NamedTuple):
     rows: list[tuple[str, ...]]
     result_column: int | None = None
     """The index of the column that a page colours, because it has the values of `ObjectiveResult`."""
+    has_incidents: bool = False
+    """True if the first column has the ids of incidents, and the second a sentence."""
 
 
 def exact_share_text(share: float | None, objective: float | None = None) -> str:
@@ -118,11 +124,25 @@ def notes_of(level: ServiceLevel) -> list[str]:
         notes.append(f"too slow: {reached} within {limit}, less than {goal_text(latency.objective)}")
     if level.result is ObjectiveResult.UNKNOWN or level.is_incomplete or not level.is_watched:
         notes.append(_doubt_text(level))
+    if level.unread_s:
+        notes.append(_unread_text(level))
     if level.function == TEXT and level.planned.lasted_s:
         notes.append(f"{duration_text(level.planned.lasted_s)} of planned work is left out")
     if level.unconfigured_s:
         notes.append(f"not in the configuration for {duration_text(level.unconfigured_s)} of this period")
     return notes
+
+
+def _unread_text(level: ServiceLevel) -> str:
+    down = minutes_text(level.unread_s)
+    return f"history reads were down for {down}, which counts only if the function history is probed"
+
+
+def budget_text(budget: ErrorBudget | None) -> str:
+    """Return how much of the whole period's budget is used, such as `3.0 of 44.6 min`."""
+    if budget is None or budget.used_s is None:
+        return NOTHING
+    return f"{minutes_text(budget.used_s).removesuffix(' min')} of {minutes_text(budget.period_allowed_s)}"
 
 
 def _budgets(level: ServiceLevel) -> Iterator[tuple[str, ErrorBudget]]:
@@ -153,7 +173,7 @@ def day_text(day: Day) -> str:
 
 def grids(report: LevelReport) -> list[ReportTable]:
     """Return the tables of a report that have rows."""
-    all_grids = [_availability(report), _objectives(report), _incidents(report)]
+    all_grids = [_availability(report), _objectives(report), incident_grid(report, report.incidents)]
     all_grids += [_planned(report), _region_pairs(report), _builds(report)]
     return [grid for grid in all_grids if grid.rows]
 
@@ -162,7 +182,8 @@ def _availability(report: LevelReport) -> ReportTable:
     return ReportTable(
         "Availability",
         "The share of the watched time in which deliveries arrived in time, without planned work. "
-        "Two minutes in which half of them failed count as one minute down.",
+        "Two minutes in which half of them failed count as one minute down."
+        + "".join(f" On {level.shard}, {_unread_text(level)}." for level in report.levels if level.unread_s),
         ("shard", "function", "availability", "down", "watched", "not watched"),
         [
             (
@@ -181,8 +202,8 @@ def _availability(report: LevelReport) -> ReportTable:
 def _objectives(report: LevelReport) -> ReportTable:
     return ReportTable(
         "Objectives",
-        "The error budget is the part of the watched time that an objective allows to fail, or to be slow.",
-        ("shard", "function", "objective", "reached", "result", "budget", "used", "left"),
+        BUDGET_NOTE,
+        ("shard", "function", "objective", "reached", "result", "budget used"),
         [
             (
                 level.shard,
@@ -190,9 +211,7 @@ def _objectives(report: LevelReport) -> ReportTable:
                 f"{goal_text(budget.objective)} {what}",
                 exact_share_text(budget.reached, budget.objective),
                 budget.result.value,
-                minutes_text(budget.allowed_s),
-                NOTHING if budget.used_share is None else f"{budget.used_share:,.1%}",
-                minutes_text(budget.left_s),
+                budget_text(budget),
             )
             for level in report.levels
             for what, budget in _budgets(level)
@@ -201,76 +220,18 @@ def _objectives(report: LevelReport) -> ReportTable:
     )
 
 
-def short_incident_grid(report: LevelReport, listed: Sequence[IncidentTimes]) -> ReportTable:
-    """Return a table with the main facts of some incidents of a report."""
+def incident_grid(report: LevelReport, listed: Sequence[IncidentTimes]) -> ReportTable:
+    """Return the table of all incidents of a report, or of its gravest."""
     total = len(report.incidents)
+    note = "Times count from the first failure." if listed else "No incident was recorded in this time."
+    note += _median_sentence("page", [one.to_page_s for one in report.incidents if not one.is_ticket])
+    note += _median_sentence("resolve", [one.to_resolve_s for one in report.incidents])
     return ReportTable(
         "Incidents" if len(listed) == total else f"The {len(listed)} gravest of {total} incidents",
-        "" if listed else "No incident was recorded in this time.",
-        ("began", "what", "where", "lasted", "failed at worst", "on average", "paged after"),
-        [
-            (
-                moment_text(incident.onset_wall),
-                _kind_text(incident),
-                ", ".join(incident.shards),
-                duration_text(incident.duration_s)
-                + (f", {_to_resolve_text(incident)}" if incident.to_resolve_s is None else ""),
-                *_share_cells(incident),
-                _to_page_text(incident),
-            )
-            for incident in listed
-        ],
-    )
-
-
-def _share_cells(incident: IncidentTimes) -> list[str]:
-    return [
-        NOTHING if share is None else percent(share) for share in (incident.worst_share, incident.mean_share)
-    ]
-
-
-def _incidents(report: LevelReport) -> ReportTable:
-    note = (
-        f"{len(report.incidents)} in this period. Each lasted from its first failure to its last. "
-        "Times count from the onset."
-    )
-    pages = [incident for incident in report.incidents if not incident.is_ticket]
-    note += _median_sentence("page", [incident.to_page_s for incident in pages])
-    note += _median_sentence("resolve", [incident.to_resolve_s for incident in report.incidents])
-    return ReportTable(
-        "Incidents",
         note,
-        (
-            "incident",
-            "kind",
-            "shards",
-            "onset",
-            "time to page",
-            "time to resolve",
-            "lasted",
-            "failed at worst",
-            "on average",
-        ),
-        [
-            (
-                incident.id,
-                _kind_text(incident),
-                ", ".join(incident.shards),
-                moment_text(incident.onset_wall),
-                _to_page_text(incident),
-                _to_resolve_text(incident),
-                duration_text(incident.duration_s),
-                *_share_cells(incident),
-            )
-            for incident in report.incidents
-        ],
-    )
-
-
-def _kind_text(incident: IncidentTimes) -> str:
-    functions = incident.functions or (incident.function,)
-    return (
-        incident.kind.value if functions == (TEXT,) else f"{few_names_text(functions)}: {incident.kind.value}"
+        ("incident", "what failed", "time to page", "time to resolve"),
+        [(one.id, one.summary, _to_page_text(one), _to_resolve_text(one)) for one in listed],
+        has_incidents=True,
     )
 
 

@@ -6,12 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from canary.config import Objectives
+from canary.journal import follow
+from canary.outputs.slo.levels import level_report
+from canary.outputs.slo.period import month_period
 from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import BADGE_COLOURS, render_badge, render_markdown, render_page
 from canary.outputs.slo.words import exact_share_text
 from tests.journal.several_agents import write
 from tests.outputs.report.html_pages import HOSTILE, Elements
-from tests.outputs.slo.levels_rig import BAD_MINUTE, beats, report_of, watched_journal
+from tests.outputs.report.outages import outage_journal
+from tests.outputs.slo.levels_rig import BAD_MINUTE, TEN_MINUTES, beats, report_of, watched_journal
 from tests.support.golden import assert_golden
 
 
@@ -74,3 +78,18 @@ def test_text_from_outside_stays_text(tmp_path):
 def test_the_whole_text_of_a_missed_objective(tmp_path):
     report = report_of(watched_journal(tmp_path, BAD_MINUTE), Objectives(0.99, latency_s=0.5))
     assert_golden("report", "service levels", render_markdown(report))
+
+
+def test_the_present_month_has_the_minutes_of_its_whole_budget(tmp_path):
+    with follow(watched_journal(tmp_path, BAD_MINUTE)) as journal:
+        month = month_period("2023-11", TEN_MINUTES.span.end_wall)
+        report = level_report(journal, month, Objectives(0.999))
+    for document in (render_markdown(report), render_page(report)):
+        assert "0.5 of 43.2 min" in document
+
+
+def test_only_a_served_page_links_to_the_live_page_and_to_its_incidents(tmp_path):
+    report = report_of(outage_journal(tmp_path), Objectives(0.99))
+    for link in ('<a href="./">Live page</a>', '<a href="incident?id=i1">'):
+        assert link in render_page(report, is_served=True)
+        assert link not in render_page(report)
