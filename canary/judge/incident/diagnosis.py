@@ -72,7 +72,7 @@ not each time."""
 
 KEPT_PERIODS, TRIALS_KEPT_S, DEPLOYS_KEPT_S = 500, 3600.0, 6 * 3600.0
 """Trials and deploys are kept for these times, and at least for this many periods. An agent's memory grows
-until it first forgets trials. An alarm that takes longer locates its failure from the trials that are left."""
+until it first forgets trials. A later alarm locates its failure from the trials that are left."""
 
 FORGET_EVERY_S = 300.0
 
