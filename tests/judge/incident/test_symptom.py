@@ -216,6 +216,17 @@ def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
     assert estimates[1] == pytest.approx(now, abs=1)
 
 
+def test_failures_that_become_known_between_clean_trials_do_not_raise_their_pace():
+    one = Recovery(0.001, 1.0).after_failure().quiet_from(0)
+    for now in range(1, 8):  # the last heartbeats of the faulty build reach their deadline
+        one = one.after_failure().after_failure() if now < 6 else one
+        one = one.after_success().paced(now, is_regular=False)
+    estimate = one.over_at(now, hold_s=10, period_s=1)
+    while not one.is_over(now, hold_s=10):
+        one, now = one.after_success(), now + 1
+    assert estimate == pytest.approx(now, abs=1)
+
+
 def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once():
     one = Recovery(0.001, 1.0).after_failure().quiet_from(0).after_success().after_success()
     assert 61 < one.paced(60, is_regular=False).over_at(60, hold_s=10, period_s=1) < 90

@@ -200,12 +200,16 @@ class Recovery(Struct, frozen=True, gc=False):
         """
         if not (self.clean or is_regular):  # the measurement begins anew with the next clean trial
             return replace(self, pace=TrialPace(self.trials))
+        pace = self.pace
+        # Failures are known only at their deadline, so they may still be counted between clean trials.
+        if not is_regular and pace.bursts and pace.bursts[0].trials_before < self.trials:
+            pace = TrialPace(self.trials)
         # With 0, each call that brings new trials begins a burst.
         burst_s = BURST_S if is_regular else 0.0
         # A success is known at once, and a failure only at its deadline. So a failure is dated by when it was
         # due. Otherwise its burst would seem to be late.
         last_trial_at = now if self.clean else min(self.quiet_from_at, now)
-        return replace(self, pace=self.pace.after(self.trials + self.clean, last_trial_at, burst_s))
+        return replace(self, pace=pace.after(self.trials + self.clean, last_trial_at, burst_s))
 
     # --- decisions, the weakest first
 
