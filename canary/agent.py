@@ -148,6 +148,8 @@ class Agent:
     ports: AgentPorts = field(default_factory=AgentPorts)
     say_loss: Callable[[str], None] | None = None
     """Gets the lines about a journal or a destination that fails, in place of `say`."""
+    end_text: str = ""
+    """What an open live page shows after the end of this agent. Empty: a warning."""
 
 
 async def run_agent(agent: Agent) -> dict[CanaryName, str]:
@@ -499,6 +501,8 @@ def _monitor(agent: Agent, watch: Watch, view: Callable[[], str], link: FleetLin
         untested_ways_in=untested_ways_in(plan.config.shard(load.shard) for load in plan.loads),
         on_listening=lambda host, port: agent.on_serving(served_url(metrics, host, port)),
         reserve=plan.reserve,
+        stop=agent.stop,
+        end_text=agent.end_text,
         port_fallback=metrics.port_fallback and agent.listen == metrics.listen,
         ports=agent.ports,
     )

@@ -28,7 +28,10 @@ class CellReading(NamedTuple):
     late_s: float | None = None
     """The median of those that have arrived after the deadline. None if none has."""
     damage: str = ""
-    """Such as `duplicated`, if all heartbeats of a spot check have arrived, but not as they were sent."""
+    """Such as `duplicated`, if all heartbeats of a spot check have arrived, but not as they were sent.
+
+    Or such as `down`, if the fault of a node has kept the path from being tested.
+    """
 
     @property
     def state(self) -> RowState:

@@ -132,6 +132,9 @@ class MonitorConfig:
     runbook_link: Callable[[], str] = str
     """Returns `runbook`, or else the runbook on the live page. Needs a valid `listen`."""
     ports: AgentPorts = field(default_factory=AgentPorts)
+    stop: trio.Event = field(default_factory=trio.Event)
+    end_text: str = ""
+    """This and `stop` are as in `PageSite`."""
 
     @property
     def constant_labels(self) -> dict[str, str]:
@@ -161,7 +164,14 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
             if listener is not None:
                 monitor.on_listening(*listener.getsockname()[:2])
                 peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
-                site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
+                site = PageSite(
+                    measuring.status,
+                    monitor.journal,
+                    monitor.say,
+                    peers if peers.urls else None,
+                    stop=monitor.stop,
+                    end_text=monitor.end_text,
+                )
                 nursery.start_soon(keep_running, PAGE_PART, site.run)
                 names = OwnNames(monitor.listen, monitor.external_url, monitor.peers)
                 pages = measuring.pages()

@@ -1,6 +1,7 @@
 """Checks of a page in the real browser."""
 
 from tests.support.browser import Browser
+from tests.support.proving import wait_until
 
 IS_ON_SCREEN = """
 (boxes => boxes.length > 0 && boxes.every(box =>
@@ -13,6 +14,18 @@ OVERHANG = """
   .filter(e => !e.closest('.wide') && !e.closest('.segment'))
   .map(e => e.outerHTML.slice(0, 80))
 """
+
+
+def text_of(chromium: Browser, selector: str) -> str:
+    return str(chromium.evaluate(f"document.querySelector({selector!r})?.innerText ?? ''"))
+
+
+def wait_for(chromium: Browser, selector: str, text: str) -> None:
+    wait_until(lambda: text in text_of(chromium, selector))
+
+
+def wait_for_title(chromium: Browser, title: str) -> None:
+    wait_until(lambda: chromium.evaluate("document.title") == title)
 
 
 def browser_errors(chromium: Browser) -> list[str]:

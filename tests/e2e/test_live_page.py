@@ -1,6 +1,7 @@
 """The live page of a real agent in a real Chromium, before and during an incident on a real cluster."""
 
 import re
+import shlex
 import shutil
 import subprocess
 import threading
@@ -14,12 +15,20 @@ import pytest
 
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
-from tests.e2e.page_checks import IS_ON_SCREEN, OVERHANG, browser_errors
+from tests.e2e.page_checks import IS_ON_SCREEN, OVERHANG, browser_errors, text_of, wait_for, wait_for_title
 from tests.outputs.page.demo_fleet import SCENES
 from tests.outputs.page.views_rig import page
 from tests.support.browser import Browser
 from tests.support.ports import free_port
-from tests.support.proving import Cluster, Running, canary, canary_running, cluster_running, wait_until
+from tests.support.proving import (
+    Cluster,
+    Running,
+    canary,
+    canary_running,
+    cluster_running,
+    invoke,
+    wait_until,
+)
 
 pytestmark = pytest.mark.e2e
 
@@ -33,6 +42,11 @@ SOON_S = 2.0
 """The page must show an alarm within this time after the terminal.
 
 The test prints the time and does not fail by it.
+"""
+NEXT_STEP_ENDS = "document.querySelector('.next').getBoundingClientRect().bottom"
+CUT_OFF = """
+[...document.querySelectorAll('html, .wide')]
+  .filter(e => e.scrollWidth > e.clientWidth).map(e => e.innerText)
 """
 VIOLATIONS = """
 axe.run(document, {runOnly: ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "best-practice"]})
@@ -77,14 +91,6 @@ def axe() -> str:
     return (AXE / "node_modules/axe-core/axe.min.js").read_text()
 
 
-def text_of(chromium: Browser, selector: str) -> str:
-    return str(chromium.evaluate(f"document.querySelector({selector!r})?.innerText ?? ''"))
-
-
-def wait_for(chromium: Browser, selector: str, text: str, within_s: float = SHOWN_WITHIN_S) -> None:
-    wait_until(lambda: text in text_of(chromium, selector), within_s)
-
-
 def press(chromium: Browser, key: str) -> None:
     """Press and release a key such as `Tab`."""
     code = {"Tab": 9, "Enter": 13}[key]
@@ -108,10 +114,10 @@ def test_the_page_is_live_and_loads_nothing_from_elsewhere(watched, chromium):
     chromium.events.clear()
     chromium.open(watched.url, 1000, 800)
     wait_for(chromium, "#state", "All is well: messages arrive in time.")
-    assert text_of(chromium, "#state .badge") == "OK"
+    wait_for(chromium, "#state .badge", "OK")
     sent = text_of(chromium, "#facts")
     wait_until(lambda: text_of(chromium, "#facts") != sent, SHOWN_WITHIN_S)
-    assert chromium.evaluate("document.querySelector('#stale').hidden")
+    wait_until(lambda: chromium.evaluate("document.querySelector('#stale').hidden"))
     assert browser_errors(chromium) == []
     asked = {event["request"]["url"] for event in chromium.received("Network.requestWillBeSent")}
     assert {url for url in asked if not url.startswith((watched.url, "data:"))} == set()
@@ -121,13 +127,13 @@ def test_the_page_is_live_and_loads_nothing_from_elsewhere(watched, chromium):
 def test_a_healthy_page_is_accessible_and_fits_every_screen(watched, chromium, axe, dark):
     for size in SIZES:
         chromium.open(watched.url, *size, dark)
-        wait_for(chromium, "#timeline", "arrived", 60.0)  # the charts end before the present
+        wait_for(chromium, "#timeline", "arrived")  # the charts end before the present
         assert chromium.evaluate("document.documentElement.scrollWidth") <= size[0]
         assert chromium.evaluate(OVERHANG) == []
         check_accessible(chromium, axe)
 
 
-def test_the_page_shows_an_incident_as_soon_as_the_terminal(watched, chromium):
+def test_a_hidden_tab_shows_an_incident_as_soon_as_the_terminal(watched, chromium):
     chromium.events.clear()
     chromium.open(watched.url, 1000, 800)
     wait_for(chromium, "#state .badge", "OK")
@@ -140,15 +146,16 @@ def test_the_page_shows_an_incident_as_soon_as_the_terminal(watched, chromium):
 
     terminal = threading.Thread(target=wait_for_terminal)
     terminal.start()
-    watched.cluster.order("deploy", "--build", "local-fanout")
-    wait_for(chromium, "#incidents", "Next:", 60.0)
-    shown = time.monotonic()
+    with chromium.hidden():
+        watched.cluster.order("deploy", "--build", "local-fanout")
+        wait_for_title(chromium, "PAGE test")
+        shown = time.monotonic()
+    wait_for(chromium, "#incidents", "Next:")
     terminal.join()
     print(f"\nthe page shows the incident {shown - told[0]:.1f} s after the terminal (at most {SOON_S:g} s)")
-    assert text_of(chromium, "#state .badge") == "PAGE"
+    wait_for(chromium, "#state .badge", "PAGE")
     assert "missing" in text_of(chromium, "#incidents .r-failing")
     assert re.search("between nodes|us-east-", text_of(chromium, "#incidents .where"))
-    assert chromium.evaluate("document.title").startswith("PAGE")
     assert chromium.evaluate("document.activeElement.closest('.board') !== null"), "the focus was lost"
     assert browser_errors(chromium) == []
 
@@ -157,7 +164,7 @@ def test_an_incident_fits_the_first_screen(watched, chromium):
     for width, height in ((400, 700), (1400, 700)):
         chromium.open(watched.url, width, height)
         wait_for(chromium, "#incidents", "Next:")
-        assert chromium.evaluate("document.querySelector('.next').getBoundingClientRect().bottom") < height
+        wait_until(lambda height=height: chromium.evaluate(NEXT_STEP_ENDS) < height)
 
 
 def test_the_keyboard_leads_from_a_cell_to_the_spans_of_a_heartbeat(watched, chromium, axe):
@@ -203,6 +210,9 @@ def test_the_other_pages_open_and_are_accessible(watched, chromium, axe):
         assert title in text_of(chromium, "h1")
         assert browser_errors(chromium) == []
         check_accessible(chromium, axe)
+        if address != incident:
+            chromium.open(f"{watched.url}{address}", 390, 800)
+            assert chromium.evaluate(CUT_OFF) == [], address
 
 
 def test_the_status_command_shows_the_same_incident(watched):
@@ -213,11 +223,57 @@ def test_the_status_command_shows_the_same_incident(watched):
     assert {pair["receiver_region"] for pair in answer["status"]["pairs"]} == {"us-east"}
 
 
+def run_offered(chromium: Browser, selector: str, place: Path) -> None:
+    """Run the command that the page shows in this element, in another folder than the agent's."""
+    _, *words = shlex.split(wait_until(lambda: text_of(chromium, f"{selector} code")))
+    done = invoke(*words, cwd=place)
+    assert done.code == 0, done.stderr
+
+
+def test_details_and_focus_outlast_an_acknowledgement_and_another_symptom(watched, chromium, tmp_path):
+    chromium.open(watched.url, 1000, 800)
+    wait_for(chromium, ".card summary", "Details")
+    chromium.evaluate("var summary = document.querySelector('.card summary'); summary.focus()")
+    press(chromium, "Enter")
+    run_offered(chromium, "[data-key=Acknowledge]", tmp_path)
+    wait_for(chromium, ".card .note", "investigating")
+
+    watched.cluster.order("deploy", "--build", "lost")
+    wait_for(chromium, "h1", "lost")
+    wait_for(chromium, ".card .links", "Runbook")
+    assert chromium.evaluate("document.querySelector('.card [data-key=Runbook] a').search") == "?kind=lost"
+    assert chromium.evaluate("document.querySelectorAll('.card').length") == 1
+    assert chromium.evaluate("document.activeElement === summary && summary.parentElement.open")
+
+
+def test_the_commands_of_the_page_begin_and_end_maintenance(watched, chromium, axe, tmp_path):
+    run_offered(chromium, "[data-key='Hold alerts']", tmp_path)
+    wait_for(chromium, "#maintenance", "In effect")
+    check_accessible(chromium, axe)
+    run_offered(chromium, "#maintenance .commands", tmp_path)
+    wait_until(lambda: not text_of(chromium, "#maintenance"))
+
+
 def test_a_page_reports_that_its_agent_is_gone(watched, chromium):
     chromium.open(watched.url, 1000, 800)
     wait_for(chromium, "#state .badge", "PAGE")
     watched.agent.kill()
-    wait_for(chromium, "#stale", "No news from the agent since")
+    wait_for_title(chromium, "NO NEWS test")
+    wait_for(chromium, "#stale:not([hidden])", "No news from the agent since")
+    wait_for(chromium, "#state .note", "Last known: us-east")
+
+
+def test_a_page_reports_that_its_agent_is_stopping(watched, chromium, tmp_path):
+    address = f"127.0.0.1:{free_port()}"
+    words = ["--config", watched.cluster.config(), "--journal", tmp_path / "j", "--listen", address]
+    with canary_running("run", "--json", *words, out=tmp_path / "agent.jsonl") as agent:
+        agent.wait_event("closed")
+        chromium.open(f"http://{address}/", 1000, 800)
+        wait_for_title(chromium, "PAGE test")
+        agent.process.terminate()
+        stopped_at = time.monotonic()
+        wait_for_title(chromium, "NO NEWS test")
+        print(f"\nthe page shows the stop after {time.monotonic() - stopped_at:.1f} s (at most {SOON_S:g} s)")
 
 
 # This test needs no agent.

@@ -63,6 +63,17 @@ class Browser:
         self.ask("Page.navigate", url=page if isinstance(page, str) else page.absolute().as_uri())
         wait_until(lambda: self.evaluate("document.readyState") == "complete", HANG_S)
 
+    @contextmanager
+    def hidden(self) -> Iterator[None]:
+        """Put another tab in front of this one during the block."""
+        front = self.ask("Target.createTarget", url="about:blank")["targetId"]
+        try:
+            wait_until(lambda: self.evaluate("document.hidden"))
+            yield
+        finally:
+            self.ask("Target.closeTarget", targetId=front)
+            self.ask("Page.bringToFront")
+
     def evaluate(self, expression: str) -> Any:
         """Return the value of a JavaScript expression in the page."""
         return self.ask("Runtime.evaluate", expression=expression, returnByValue=True, awaitPromise=True)[

@@ -148,6 +148,7 @@ def _wait_for(chromium: Browser, text: str) -> None:
 
 def _picture_of_the_board(chromium: Browser, path: Path) -> None:
     """Save the live page down to the end of its grid."""
+    wait_until(lambda: chromium.evaluate("document.querySelector('#stale').hidden"))
     height = chromium.evaluate("document.querySelector('#shards').getBoundingClientRect().bottom") + 12
     clip = {"x": 0, "y": 0, "width": WIDTH, "height": round(height), "scale": 1}
     path.write_bytes(

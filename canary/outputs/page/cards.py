@@ -5,6 +5,7 @@ That is its title, a card for each open incident of the fleet, and one for agent
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -14,6 +15,7 @@ from canary.judge.examples import OPERATIONS
 from canary.outputs.briefing import Briefing, briefing, runbook_name
 from canary.outputs.functions import STARTING, UNKNOWN_STATE, few_names_text, shown_state
 from canary.outputs.node_matrix import Matrix
+from canary.outputs.page.commands import Command, incident_commands
 from canary.outputs.page.nodes import FunctionRows, NodePair, fleet_matrix, function_rows
 from canary.outputs.report.subjects import is_slowdown
 from canary.outputs.status.agent_status import BLIND, STOPPED, AgentStatus
@@ -50,6 +52,7 @@ class Card:
     statistics: Sequence[str] = ()
     matrix: Matrix[NodePair] | None = None
     functions: FunctionRows | None = None
+    commands: Sequence[Command] = ()
 
 
 class Top(NamedTuple):
@@ -63,10 +66,10 @@ class Top(NamedTuple):
     hidden_incidents: int
 
 
-def page_top(status: AgentStatus, fleet: FleetStatus) -> Top:
-    """Return the top of the page that the agent with this `status` serves."""
+def page_top(status: AgentStatus, fleet: FleetStatus, journal: Path) -> Top:
+    """Return the top of the page that the agent with this `status` and `journal` serves."""
     shown = fleet.incidents[:INCIDENTS_SHOWN]
-    cards = [_incident_card(reported, fleet, status.wall) for reported in shown]
+    cards = [_incident_card(reported, fleet, status.wall, journal) for reported in shown]
     if cards:  # further pictures would push the grid off the first screen
         cards[0] = _with_picture(cards[0], shown[0].incident, fleet)
     if silent := [agent for agent in fleet.agents if agent.state == SILENT]:
@@ -81,6 +84,10 @@ def page_top(status: AgentStatus, fleet: FleetStatus) -> Top:
         cards[0] = replace(cards[0], headline="")
     doubts = [] if cards or fleet.state == STARTING else list(dict.fromkeys(_doubts(fleet)))[:DOUBTS_SHOWN]
     notes = [*doubts, *dict.fromkeys(_notes(fleet, title))]
+    if shown:  # these are the same every day, and would push the next step off the screen of a phone
+        answering = (agent.current for agent in fleet.agents if agent.current)
+        standing = {note for one in answering for note in (*one.untested_logins, *one.untested_ways_in)}
+        notes = [note for note in notes if note not in standing]
     return Top(title, lasted, notes[:NOTES_SHOWN], cards, len(fleet.incidents) - len(shown))
 
 
@@ -114,7 +121,7 @@ def _has_a_fault_without_a_card(agent: FleetAgent, status: AgentStatus) -> bool:
     return bool(agent.url) and bool(status.clock or status.failing_parts)
 
 
-def _incident_card(reported: FleetIncident, fleet: FleetStatus, wall: float) -> Card:
+def _incident_card(reported: FleetIncident, fleet: FleetStatus, wall: float, journal: Path) -> Card:
     incident = reported.incident
     brief = briefing(incident, wall - incident.onset_wall)
     lasted = ""  # the briefing of a recovery has the duration
@@ -135,6 +142,7 @@ def _incident_card(reported: FleetIncident, fleet: FleetStatus, wall: float) -> 
         lasted=lasted,
         seen_by=seen_by if len(fleet.agents) > 1 else (),
         statistics=[began, *statistics_lines(incident)[:STATISTICS_SHOWN]],
+        commands=incident_commands(reported, journal),
     )
 
 

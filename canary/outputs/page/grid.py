@@ -5,14 +5,15 @@ A cell has a symbol and no figure, because a share from another period would con
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from canary.events import Availability, Incident
+from canary.events import Availability, Incident, RowState
 from canary.functions import TEXT
 from canary.outputs.availability import UNWATCHED_MAX, availability_text
+from canary.outputs.briefing.rows import incident_rows
 from canary.outputs.functions import (
     OK,
     PAGE,
@@ -21,8 +22,10 @@ from canary.outputs.functions import (
     TICKET,
     UNKNOWN_STATE,
     are_late,
+    incident_state,
     rank_of,
 )
+from canary.outputs.page.cards import INCIDENTS_SHOWN
 from canary.outputs.page.history import HOUR_BAR_S
 from canary.outputs.report.subjects import is_slowdown, subject_text
 from canary.outputs.status.agent_status import BLIND, STOPPED
@@ -30,9 +33,7 @@ from canary.outputs.status.fleet_status import SILENT, FleetAgent, FleetRow, Fle
 from canary.outputs.text import clock_text
 
 PARTIAL = "partial"
-"""The state of a shard that works for the regions whose agents answer, while that of another region
-does not.
-"""
+"""The state of a function that works where it can be tested, while an agent is silent or text fails."""
 
 FUNCTIONS_SHOWN, CELLS_SHOWN = 30, 1200
 """The most columns for functions, and the most cells. What needs attention is kept."""
@@ -81,6 +82,7 @@ _SLOW_LOOKS = {
     PAGE: _LATE_LOOKS[PAGE]._replace(word="slow"),
     TICKET: _LATE_LOOKS[TICKET]._replace(word="slow, ticket"),
 }
+_BLOCKED = Look(UNKNOWN_STATE, "\N{MIDDLE DOT}", "not testable now")
 _RANKS = {state: rank for rank, state in enumerate(LOOKS)}
 
 
@@ -154,7 +156,42 @@ def cell_looks(fleet: FleetStatus) -> dict[tuple[str, str], Look]:
         for part in reported.incident.open_parts:
             for shard in part.shards:
                 parts[shard, part.function].append(reported.incident.only(part))
-    return {(row.shard, row.function): _look(row, parts[row.shard, row.function]) for row in fleet.rows}
+    looks = {(row.shard, row.function): _look(row, parts[row.shard, row.function]) for row in fleet.rows}
+    return looks | dict(_looks_beside_text(fleet, looks))
+
+
+def _looks_beside_text(
+    fleet: FleetStatus, looks: Mapping[tuple[str, str], Look]
+) -> Iterator[tuple[tuple[str, str], Look]]:
+    """Yield the looks of functions that a failure of text messages changes, so that they agree with its card.
+
+    Most probes need a message that arrives. The card has rows of its own for connecting and the history.
+    """
+    cards: dict[str, tuple[Incident, dict[str, RowState]]] = {}
+    for incident in (reported.incident for reported in fleet.incidents[:INCIDENTS_SHOWN]):
+        if incident.function == TEXT and incident.is_failing and not incident.node_ticket:
+            card = incident, {row.name: row.state for row in incident_rows(incident)}
+            cards = dict.fromkeys(incident.shards, card) | cards
+    # A probe that has worked at all receivers but those of a dead node marks no node as working.
+    with_dead_node = {
+        shard for shard, (cause, _) in cards.items() if cause.down_nodes and not cause.down_shards
+    }
+    works_somewhere = {
+        (one.shard, one.function)
+        for agent in fleet.agents
+        for one in (agent.current.functions if agent.current else ())
+        if OK in one.nodes.values() or (one.shard in with_dead_node and one.availability == 1)
+    }
+    for (shard, function), look in looks.items():
+        if function == TEXT or shard not in cards:
+            continue
+        cause, rows = cards[shard]
+        in_card = rows.get(function)
+        if in_card is RowState.FAILING and look.state in (OK, UNKNOWN_STATE, SUSPECT):
+            yield (shard, function), LOOKS[incident_state([cause])]
+        elif look.state == UNKNOWN_STATE:
+            works = in_card is RowState.OK or (shard, function) in works_somewhere
+            yield (shard, function), LOOKS[PARTIAL] if works else _BLOCKED
 
 
 def look_of(state: str) -> Look:

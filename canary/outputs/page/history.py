@@ -16,9 +16,10 @@ from pathlib import Path
 from threading import RLock
 from typing import NamedTuple
 
-from canary.events import UNKNOWN, Availability, Blind, ClockWrong, Incident
+from canary.events import UNKNOWN, Availability, Blind, ClockWrong, Incident, MaintenanceWindow
 from canary.journal import Follower, JournalError, Transition, follow
 from canary.journal.availability import stored_plan
+from canary.journal.maintenance import read_windows
 from canary.journal.sums import EXACT, HOUR, MINUTE, Sum, slot_of
 from canary.journal.sums.counting import SLICE_ROWS, Stored, Summer, slice_end, sums_of_rows
 from canary.journal.sums.reading import sums_between
@@ -108,7 +109,10 @@ class History:
         self._counted = 0, 0
         """The positions of the last heartbeat and the last transition that it has counted."""
         self._provisional: list[Sum] = []
-        self._incidents: list[Incident] = []
+        self.incidents: Sequence[Incident] = ()
+        """Those of the last month."""
+        self.windows: Sequence[MaintenanceWindow] = ()
+        """The maintenance that is in effect or planned, earliest first."""
         self._own_faults: deque[Transition] = deque(maxlen=OWN_FAULTS_MAX)
         self._transition = 0
         """The row number of the last event that was searched for these."""
@@ -143,10 +147,11 @@ class History:
         """
         begin_wall = self._clock() - max(SPANS.values())
         incidents = follower.incidents(since_wall=begin_wall)
+        windows = read_windows(follower, self._clock())
         transition = follower.newest_transition()
         own = follower.transitions_after(self._transition, OWN_FAULTS_MAX, [Blind, ClockWrong])
         with self._lock:
-            self._incidents = incidents
+            self.incidents, self.windows = incidents, windows
             self._own_faults.extend(row.event for row in own)
             self._forget()
         self._transition = max(transition, *(row.position for row in own), 0)
@@ -263,7 +268,7 @@ class History:
                 shown = TimeSpan(_begin_wall(found, end_wall, step_s), end_wall)
             steps = tuple(step.counts.step(wall) for wall, step in found)
             builds = tuple(_build_lanes(found, step_s))
-            incidents = tuple(self._incidents)
+            incidents = tuple(self.incidents)
             agent = ReportTimeline(shown)
             for event in self._own_faults:
                 agent.observe(event)
@@ -276,7 +281,7 @@ class History:
 
     def incidents_on(self, shard: str) -> list[Incident]:
         """Return the incidents of a shard in the last month."""
-        return [one for one in self._incidents if shard in one.shards]
+        return [one for one in self.incidents if shard in one.shards]
 
     def last_hour(self) -> dict[str, list[tuple[float, Availability]]]:
         """Return for each shard the last hour in HOUR_BARS parts, oldest first.

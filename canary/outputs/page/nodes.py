@@ -1,10 +1,13 @@
 """Arranges the fleet's results by node: a shard's matrix of text messages, and its table of functions."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from functools import lru_cache
+from itertools import islice
 from typing import NamedTuple
 from urllib.parse import urlencode
 
+from canary.events import Kind
+from canary.judge.place.incident_place import incident_place
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.functions import TICKET, FunctionStatus, rank_of
 from canary.outputs.node_matrix import FEW_NODES, Matrix, delivery_matrix
@@ -18,6 +21,8 @@ ROWS_SHOWN, COLUMNS_SHOWN = 4, 6
 """The size of a matrix that is not shown whole. It fits a phone."""
 NODES_SHOWN, FUNCTIONS_SHOWN = 30, 30
 """The most nodes and functions in a table of functions. Nodes that fail are kept."""
+INCIDENTS_READ = 5
+"""The most incidents of a shard that mark nodes in its matrix."""
 
 
 class NodePair(NamedTuple):
@@ -63,7 +68,8 @@ def fleet_matrix(fleet: FleetStatus, shard: str, is_whole: bool = False) -> Matr
     builds = {cell.sender_node: cell.sender_build for cell, _ in reversed(cells) if cell.sender_build}
     cells.sort(key=lambda measured: measured[0].reading.gravity)
     worst = {(cell.sender_node, cell.receiver_region, cell.receiver_node): (cell, by) for cell, by in cells}
-    pairs = [_pair(cell, builds.get(cell.sender_node, ""), agent) for cell, agent in worst.values()]
+    faults = _faults(fleet, shard)
+    pairs = [_pair(cell, builds.get(cell.sender_node, ""), agent, faults) for cell, agent in worst.values()]
     if is_whole:
         return delivery_matrix(shard, pairs)
     return delivery_matrix(shard, pairs, ROWS_SHOWN, COLUMNS_SHOWN)
@@ -90,6 +96,17 @@ def function_rows(fleet: FleetStatus, shard: str, functions: Collection[str]) ->
     return FunctionRows(shard, columns, list(rows.values()))
 
 
+def _faults(fleet: FleetStatus, shard: str) -> dict[str, str]:
+    """Return a word for each node that has no results because of the failure in an open incident's card."""
+    incidents = (one.incident for one in fleet.incidents if shard in one.incident.shards)
+    faults: dict[str, str] = {}
+    for incident in islice((one for one in incidents if one.is_failing), INCIDENTS_READ):
+        if Kind.DETACHED in incident.kinds:
+            faults = dict.fromkeys(incident_place(incident).nodes, "offline") | faults
+        faults |= {node: "down" for one in incident.outages if one.shard == shard for node in one.down}
+    return faults
+
+
 def _cells_of(agent: FleetAgent, shard: str) -> Iterator[CellStatus]:
     for cell in agent.current.cells if agent.current else ():
         names = cell.sender_node, cell.receiver_region, cell.receiver_node
@@ -104,12 +121,14 @@ def _size(cells: Collection[tuple[CellStatus, FleetAgent]]) -> int:
     return len(rows) * len(columns)
 
 
-def _pair(cell: CellStatus, build: str, agent: FleetAgent) -> NodePair:
+def _pair(cell: CellStatus, build: str, agent: FleetAgent, faults: Mapping[str, str]) -> NodePair:
     href = agent.page + _heartbeats_path(
         cell.shard, cell.sender_node, cell.receiver_region, cell.receiver_node
     )
+    fault = faults.get(cell.sender_node) or faults.get(cell.receiver_node)
+    reading = CellReading(0.0, damage=fault) if fault and cell.reach is None else cell.reading
     return NodePair(
-        cell.shard, cell.sender_node, build, cell.receiver_region, cell.receiver_node, cell.reading, href
+        cell.shard, cell.sender_node, build, cell.receiver_region, cell.receiver_node, reading, href
     )
 
 

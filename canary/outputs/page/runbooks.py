@@ -1,5 +1,6 @@
 """Renders the runbooks of `docs/runbooks/` as HTML: what to do when a kind of failure pages."""
 
+import re
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
@@ -39,10 +40,17 @@ def _tokens(name: str) -> list[Token]:
         return []
     tokens = _markdown().parse((RUNBOOKS / f"{name}.md").read_text(encoding="utf-8"))
     tokens = [token for token in tokens if token.info != "{toctree}"]
-    for token in tokens:
+    for number, token in enumerate(tokens):
+        if token.type == "heading_open":
+            token.attrs["id"] = _anchor(tokens[number + 1].content)
         if token.children:
             token.children = list(_links(token.children))
     return tokens
+
+
+def _anchor(heading: str) -> str:
+    """Return the anchor that GitHub and the site of the manual give a heading."""
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
 
 
 def _section(tokens: Sequence[Token], title: str) -> Iterator[Token]:
@@ -61,10 +69,11 @@ def _links(tokens: Sequence[Token]) -> Iterator[Token]:
     for token in tokens:
         if token.type == "link_open":
             href = str(token.attrs["href"])
-            if (name := href.partition("#")[0].removeprefix("../runbooks/").removesuffix(".md")) in NAMES:
-                token.attrs["href"] = f"runbook?kind={name}"
+            path, mark, anchor = href.partition("#")
+            if (name := path.removeprefix("../runbooks/").removesuffix(".md")) in NAMES:
+                token.attrs["href"] = f"runbook?kind={name}{mark}{anchor}"
             elif not href.startswith("https://"):
-                file = href.partition("#")[0].replace("../", "docs/")
+                file = path.replace("../", "docs/")
         if not file:
             yield token
         elif token.type == "link_close":

@@ -1,7 +1,7 @@
 """The pages that an agent serves beside its metrics: the live page with its linked pages, and `/api/status`.
 
     /            the live page
-    /events      the parts of the live page that change, as server-sent events
+    /events      the parts of the live page that change, as server-sent events, with pulses between them
     /api/status  the state of the agent as JSON
 
 A process of its own renders everything but the JSON. All viewers of a page share one rendering each second.
@@ -27,6 +27,10 @@ PART = "live page"
 
 UPDATE_S = 1.0
 """Pause between two updates of the live page."""
+PULSE_S = 0.5
+"""The longest pause in a stream. After three times as long, `stream.js` reports the agent as silent."""
+PULSE = b":\n\n"
+"""An empty comment. The agent's own event loop sends it, so a slow rendering does not look like its death."""
 SPANS = {"hour": 3600.0, "day": 86400.0, "month": 30 * 86400.0}
 """The periods in seconds that the timeline of the live page can show."""
 PAGES = frozenset(
@@ -41,6 +45,7 @@ PAGES = frozenset(
         "/badge.svg",
         "/page.css",
         "/page.js",
+        "/stream.js",
     }
 )
 """The paths that the process answers, beside `/`."""
@@ -61,13 +66,16 @@ class PageSite:
 
     Call `run` in the background, and `answer` for each request. `status` returns the agent's present state,
     `say` gets messages for the operator, and `peers` are the other agents to show.
-    `open_process` is called with `journal`, `say` and `peers`.
+    `open_process` is called with `journal`, `say` and `peers`. Once `stop` is set, open pages get no more
+    updates, and warn of that. If the agent is expected to end, they show `end_text` instead.
     """
 
     status: Callable[[], AgentStatus]
     journal: Path
     say: Callable[[str], None]
     peers: PeerSettings | None = None
+    stop: trio.Event = field(default_factory=trio.Event, kw_only=True)
+    end_text: str = field(default="", kw_only=True)
     update_s: float = field(default=UPDATE_S, kw_only=True)
     open_process: Callable[..., PageProcess] = field(default=PageProcess, kw_only=True)
     _process: PageProcess = field(init=False)
@@ -92,8 +100,8 @@ class PageSite:
                 return HttpResponse(200, "application/json", body, (("cache-control", "no-store"),))
             case "/events":
                 span = parse_qs(request.query).get("span", ["hour"])[-1]
-                viewer = _Viewer(self._updates.get(span, self._updates["hour"]))
-                return HttpStream("text/event-stream", viewer.next_event, STREAM_HEADERS)
+                viewer = _Viewer(self._updates.get(span, self._updates["hour"]), self.stop, self.end_text)
+                return HttpStream("text/event-stream", viewer.next_data, STREAM_HEADERS)
             case path if path == "/" or path in PAGES:
                 return await self._render(path, request.query)
         return None
@@ -138,9 +146,8 @@ class _Updates:
             await self._wanted.wait()
             parts = await self.render()
             if parts:
-                self.changed = _event(
-                    {key: html for key, html in parts.items() if self._parts.get(key) != html}
-                )
+                changed = {key: html for key, html in parts.items() if self._parts.get(key) != html}
+                self.changed = _event("parts", changed)
                 self._parts = parts
                 self.number += 1
                 self._updated.set()
@@ -161,7 +168,7 @@ class _Updates:
 
     def all_parts(self) -> bytes:
         """Return an update with all changing parts of the page, for a browser that has missed an update."""
-        return _event(self._parts)
+        return _event("parts", self._parts)
 
 
 @dataclass(slots=True)
@@ -169,17 +176,37 @@ class _Viewer:
     """A browser that shows the live page, and the number of the last update that it received."""
 
     updates: _Updates
+    stop: trio.Event = field(default_factory=trio.Event)
+    end_text: str = ""
+    """Empty once it is sent."""
     _seen: int | None = None
     """The number of the update that this page shows."""
+    _joined: int = field(init=False)
+    """The number of the latest update when it connected. That one may be old."""
+
+    def __post_init__(self) -> None:
+        self._joined = self.updates.number
+
+    async def next_data(self) -> bytes:
+        """Return the next event, or a pulse if there is none within PULSE_S."""
+        if self.end_text:
+            text, self.end_text = self.end_text, ""
+            return _event("end-text", text)
+        if self.stop.is_set():  # it sends no more heartbeats, but may take a minute to end
+            await trio.sleep(PULSE_S)
+            return _event("stopping", None)
+        with trio.move_on_after(PULSE_S):
+            return await self.next_event()
+        return PULSE
 
     async def next_event(self) -> bytes:
         # The first event has all parts, because the page may be older than the latest update.
         seen = self._seen
-        await self.updates.wait(self.updates.number if seen is None else seen)
+        await self.updates.wait(self._joined if seen is None else seen)
         self._seen = self.updates.number
         return self.updates.changed if seen == self._seen - 1 else self.updates.all_parts()
 
 
-def _event(parts: Mapping[str, str]) -> bytes:
+def _event(name: str, data: object) -> bytes:
     # JSON contains no line feed, which would end the event.
-    return b"event: parts\ndata: " + json_text(parts).encode() + b"\n\n"
+    return f"event: {name}\ndata: {json_text(data)}\n\n".encode()

@@ -17,17 +17,20 @@ from urllib.parse import parse_qsl, urlencode
 import msgspec
 
 from canary.config.document import DEFAULT_REGION
-from canary.events import Incident, IncidentId, Verdict
+from canary.events import Incident, IncidentId, Kind, Verdict
 from canary.functions import TEXT
 from canary.journal import JournalError, JournalTimeout, follow
+from canary.journal.maintenance import in_effect
 from canary.outputs.availability import availability_text
 from canary.outputs.briefing import briefing
 from canary.outputs.functions import OK, failure_text, incident_state
 from canary.outputs.page.cards import page_top
 from canary.outputs.page.cell import last_results, open_cell
+from canary.outputs.page.commands import end_command, general_commands
 from canary.outputs.page.grid import Grid, agent_look, fleet_grid, hour_bars
 from canary.outputs.page.history import READ_EVERY_S, History, PastPeriod
 from canary.outputs.page.nodes import fleet_matrix
+from canary.outputs.page.past import PastIncidents
 from canary.outputs.page.process import Question
 from canary.outputs.page.regions import fleet_regions
 from canary.outputs.page.runbooks import first_steps, runbook
@@ -79,6 +82,9 @@ SEARCH_S = 10.0
 """A report or a search for a heartbeat that takes longer is given up."""
 MATRICES_SHOWN = 4
 """The most shards whose nodes the live page shows below the grid."""
+WINDOWS_SHOWN = 10
+"""The most maintenance windows on the live page, the earliest first."""
+INCIDENT_RUNBOOKS = frozenset({"index", "functions", *(kind.value for kind in Kind)})
 HERE = Path(__file__).parent
 
 
@@ -117,7 +123,7 @@ class Views:
     ) -> None:
         self._search_s, self._clock = search_s, clock
         self._journal, self._history, self._peers = journal, history, peers
-        self._levels = RecentLevels(journal)
+        self._levels, self._past = RecentLevels(journal), PastIncidents()
         self._timelines: dict[str, tuple[float, str]] = {}
         """For each period of the timeline, when it was rendered, and its HTML."""
         self._pages: Mapping[str, Callable[[AgentStatus, Mapping[str, str]], RenderedPage]] = {
@@ -132,9 +138,8 @@ class Views:
             "/service-levels": self._service_levels,
             "/badge.svg": self._badge,
             "/page.css": lambda _, __: RenderedPage(_style(), "text/css; charset=utf-8"),
-            "/page.js": lambda _, __: RenderedPage(
-                (HERE / "page.js").read_bytes(), "text/javascript; charset=utf-8"
-            ),
+            "/page.js": lambda _, __: _script("page.js"),
+            "/stream.js": lambda _, __: _script("stream.js"),
         }
 
     def answer(self, question: Question) -> RenderedPage:
@@ -171,7 +176,7 @@ class Views:
         return RenderedPage(msgspec.json.encode(parts), "application/json")
 
     def _parts(self, status: AgentStatus, fleet: FleetStatus, span: str) -> dict[str, str]:
-        top, grid = page_top(status, fleet), fleet_grid(fleet)
+        top, grid = page_top(status, fleet, self._journal), fleet_grid(fleet)
         hours = {
             shard: hour_bars(parts, self._history.incidents_on(shard))
             for shard, parts in self._history.last_hour().items()
@@ -184,20 +189,31 @@ class Views:
         regions = [fleet_regions(fleet, shard) for shard in notable[:MATRICES_SHOWN]]
         timed = [one for one in status.shards if one.state == OK and (one.same_region or one.cross_region)]
         latencies = {one.name: one.same_region or one.cross_region for one in timed}
-        board = _macros("board")
+        self._past.update(self._history.incidents)
+        board, below = _macros("board"), _macros("parts")
         return {
             "agent": str(board.agent(status, fleet)),
             "state": str(board.state(fleet, top)),
             "latencies": str(board.latencies([] if top.cards or grid.is_large else timed)),
-            "incidents": str(board.cards(status, top, first_steps)),
+            "incidents": str(board.cards(status, top, self._past.recent(status.wall), first_steps)),
             "shards": str(board.grid(grid, fleet, latencies, hours, months, agent_look)),
+            "maintenance": self._maintenance(status),
             "nodes": str(
                 board.matrices([one for one in matrices if one.rows], fleet, len(shards) > MATRICES_SHOWN)
             ),
             "regions": str(board.region_matrices([matrix for matrix in regions if matrix])),
+            "past": str(below.past(self._past.shown, self._past.hidden)),
             "timeline": self._timeline(span),
-            "facts": str(_macros("parts").facts(status, grid.is_large)),
+            "facts": str(below.facts(status, grid.is_large)),
         }
+
+    def _maintenance(self, status: AgentStatus) -> str:
+        windows = self._history.windows[:WINDOWS_SHOWN]
+        current = in_effect(windows, status.wall)
+        shown = [
+            (one, one.id in current, end_command(one, one.id in current, self._journal)) for one in windows
+        ]
+        return str(_macros("parts").maintenance(shown, status.agent))
 
     def _timeline(self, span: str) -> str:
         # It is ten times as large as all other parts, so it is rendered less often.
@@ -300,7 +316,8 @@ class Views:
         text = runbook(kind)
         if not text:
             raise NothingToReport(f"there is no runbook {kind}")
-        return _page("runbook.html.jinja", status, kind=kind, text=text)
+        commands = general_commands(self._journal) if kind in INCIDENT_RUNBOOKS else []
+        return _page("runbook.html.jinja", status, kind=kind, text=text, commands=commands)
 
 
 def _notable_shards(grid: Grid, status: AgentStatus) -> list[str]:
@@ -323,6 +340,10 @@ def _page(name: str, status: AgentStatus, code: int = 200, **values: object) -> 
 
 def _message(status: AgentStatus, title: str, text: str, code: int) -> RenderedPage:
     return _page("message.html.jinja", status, code, title=title, text=text)
+
+
+def _script(name: str) -> RenderedPage:
+    return RenderedPage((HERE / name).read_bytes(), "text/javascript; charset=utf-8")
 
 
 @cache

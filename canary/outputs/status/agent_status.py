@@ -666,7 +666,7 @@ def _measured_state(
     if suspected := shards_in(SUSPECT):
         return SUSPECT, f"A failure of {suspected} is likely, but not certain yet."
     if failed := [one for one in functions if one.fails]:
-        return SUSPECT, f"The last probes of {functions_text(failed)} failed. No incident is open yet."
+        return SUSPECT, f"A recent probe of {functions_text(failed)} failed. No incident is open yet."
     unmeasured = [one for one in functions if one.state != OK]
     unjudged = {shard for shard, word in shards.items() if word == UNKNOWN_STATE}
     in_first_round = {shard for shard, one in state.reached.items() if one.untested or one.is_searching}

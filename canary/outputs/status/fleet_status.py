@@ -242,8 +242,10 @@ def _cells(agent: FleetAgent) -> Iterator[tuple[str, str, str, FleetCell]]:
                 yield name, TEXT, agent.name, FleetCell(SILENT, agent.problem, None, agent)
         return
     reaches = defaultdict[str, dict[str, float | None]](dict)
+    first_reaches = _first_reaches(status)
     for pair in status.pairs:
-        reaches[pair.shard][pair.receiver_region] = pair.reach
+        first = first_reaches.get((pair.shard, pair.receiver_region))
+        reaches[pair.shard][pair.receiver_region] = first if pair.reach is None else pair.reach
     # Each name once: a peer that repeats a shard would multiply its pairs.
     shards = {shard.name: shard for shard in status.shards}
     for name, shard in shards.items():
@@ -253,6 +255,18 @@ def _cells(agent: FleetAgent) -> Iterator[tuple[str, str, str, FleetCell]]:
             yield name, TEXT, region, _cell(agent, shard, reach)
     for probed in status.functions:
         yield probed.shard, probed.function, probed.region, _cell(agent, probed, probed.availability)
+
+
+def _first_reaches(status: AgentStatus) -> dict[tuple[str, str], float]:
+    """Return the share that the last heartbeats show, by shard and receiving region.
+
+    An agent judges a shard by them until its first sums are there, some seconds after its start.
+    """
+    shares = defaultdict[tuple[str, str], list[float]](list)
+    for cell in status.cells if status.reach is None else ():
+        if cell.reach is not None:
+            shares[cell.shard, cell.receiver_region].append(cell.reach)
+    return {place: sum(found) / len(found) for place, found in shares.items()}
 
 
 def _cell(agent: FleetAgent, judged: ShardStatus | FunctionStatus, reach: float | None) -> FleetCell:

@@ -138,6 +138,5 @@ class _PageServer:
             return HttpResponse(503, "text/plain", text.encode())
         if response is not None:
             return response
-        return HttpResponse(
-            404, "text/plain", f"not found; the pages are {', '.join(self._pages)}\n".encode()
-        )
+        paths = [*(["/ (the live page)"] if self._site else []), *self._pages]
+        return HttpResponse(404, "text/plain", f"not found; the pages are {', '.join(paths)}\n".encode())

@@ -6,7 +6,17 @@ from html import unescape
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Availability, Detached, FailingUsers, Kind
+from canary.events import (
+    Activity,
+    Availability,
+    Detached,
+    FailingUsers,
+    Kind,
+    Outage,
+    ResultRow,
+    RowState,
+    ShardResults,
+)
 from canary.events.acknowledgements import Acknowledgement
 from canary.outputs.briefing import briefing
 from canary.outputs.page.grid import CELLS_SHOWN, LOOKS, fleet_grid, hour_bars
@@ -255,3 +265,48 @@ def test_the_text_of_a_peer_stays_text(shown):
         return sorted((tag, *attributes) for tag, attributes in Elements(html).found)
 
     assert tags(HOSTILE) == tags("plain")
+
+
+def with_unmeasured(status, **nodes):
+    """Return the status with functions that have no result, each with these states of its nodes."""
+    functions = [
+        replace(one, state="unknown", nodes=nodes[one.function]) if one.function in nodes else one
+        for one in status.functions
+    ]
+    return replace(status, functions=tuple(functions))
+
+
+def test_while_text_fails_the_grid_agrees_with_the_card():
+    rows = (ResultRow(Activity.CONNECT, RowState.FAILING, 9, 3), ResultRow(Activity.HISTORY, RowState.OK, 9))
+    failing = agent("us-east", replace(TEXT_INCIDENT, measured=(ShardResults("us-east", rows, rows),)))
+    partly = {"us-east-1": "ok", "us-east-2": "unknown"}
+    assert looks(with_unmeasured(failing, history={}, edit={}, search=partly)) == {
+        ("us-east", "text"): "fails",
+        ("us-east", "connect"): "fails",
+        ("us-east", "history"): "ok in part",
+        ("us-east", "search"): "ok in part",
+        ("us-east", "edit"): "not testable now",
+    }
+    assert looks(with_unmeasured(agent("us-east"), search=partly)) == {("us-east", "search"): "not measured"}
+
+
+def test_the_matrix_marks_the_paths_of_a_node_that_the_card_reports_as_down():
+    own = agent("us-east", replace(TEXT_INCIDENT, outages=(Outage("us-east", ("us-east-3",), 3, False),)))
+    own = replace(own, cells=tuple(replace(cell, reach=None) for cell in own.cells))
+    cells = [cell for row in fleet_matrix(fleet_status(own, []), "us-east").rows for cell in row.cells]
+    assert {("us-east-3" in (one.sender_node, one.receiver_node), one.reading.receipt) for one in cells} == {
+        (True, "\N{MULTIPLICATION X} down"),
+        (False, "?"),
+    }
+
+
+def test_what_the_configuration_leaves_untested_does_not_push_an_incident_down(shown):
+    gaps = {"untested_logins": ("No logins.",), "untested_ways_in": ("No ingress.",)}
+    assert "No logins. No ingress." in words_of(shown(replace(HEALTHY, **gaps)))
+    assert not re.search("No logins|No ingress", shown(replace(FAILING, **gaps)))
+
+
+def test_text_is_measured_as_soon_as_the_headline_says_that_all_is_well():
+    """The sums of the availability come some seconds after the first heartbeats."""
+    young = replace(HEALTHY, reach=None, pairs=tuple(replace(pair, reach=None) for pair in HEALTHY.pairs))
+    assert (young.state, looks(young)) == ("ok", {})

@@ -58,7 +58,7 @@ async def test_many_requests_at_once_get_their_own_answers(journal):
                 nursery.start_soon(ask, path, query)
         assert b"All is well" in answers["/", ""].body
         assert b"With a failure" in answers["/heartbeats", ""].body
-        assert b"EventSource" in answers["/page.js", ""].body
+        assert b"stream.js" in answers["/page.js", ""].body
         assert b"late: messages arrive late" in answers["/runbook", "kind=late"].body
         policy, *others = answers["/", ""].headers
         assert policy[1].startswith("default-src 'none'")

@@ -1,6 +1,7 @@
 """The site of an agent, over a real socket."""
 
 import json
+import re
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from random import Random
@@ -15,7 +16,7 @@ from canary.outputs.page import site as site_module
 from canary.outputs.page.history import History
 from canary.outputs.page.process import PageProcess, Question
 from canary.outputs.page.site import PageSite
-from canary.outputs.page.views import Views
+from canary.outputs.page.views import HERE, Views
 from canary.outputs.web.http_server import bind, serve_pages
 from canary.supervision import RESTART_FIRST_S, supervising
 from tests.outputs.page.states import HEALTHY
@@ -96,7 +97,7 @@ async def viewer(client, span="hour"):
         async def next_parts():
             text = b""
             while not text.endswith(b"\n\n"):
-                text += (await next_event(h11.Data)).data
+                text = (text + (await next_event(h11.Data)).data).removeprefix(site_module.PULSE)
             name, data = text.decode().split("\n")[:2]
             assert name == "event: parts"
             return json.loads(data.removeprefix("data: "))
@@ -120,6 +121,8 @@ async def test_a_viewer_gets_all_parts_first_and_then_those_that_changed(tmp_pat
             "latencies",
             "incidents",
             "shards",
+            "maintenance",
+            "past",
             "nodes",
             "regions",
             "timeline",
@@ -162,6 +165,43 @@ async def test_a_viewer_that_missed_an_update_gets_all_parts(autojump_clock):
         late = site_module._Viewer(updates)
         assert await late.next_event() == b'event: parts\ndata: {"state":"page","time":"3"}\n\n'
         nursery.cancel_scope.cancel()
+
+
+async def test_a_viewer_gets_pulses_while_the_rendering_is_slow(autojump_clock):
+    async def render():
+        await trio.sleep(2.2 * site_module.PULSE_S)
+        return {"state": "ok"}
+
+    updates = site_module._Updates(render)
+    one = site_module._Viewer(updates, end_text="The end.")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(updates.run)
+        assert [await one.next_data() for _ in range(4)] == [
+            b'event: end-text\ndata: "The end."\n\n',
+            site_module.PULSE,
+            site_module.PULSE,
+            b'event: parts\ndata: {"state":"ok"}\n\n',
+        ]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_viewer_gets_no_more_updates_from_an_agent_that_is_stopping(autojump_clock):
+    async def render():
+        return {"state": "ok"}
+
+    updates, stop = site_module._Updates(render), trio.Event()
+    one = site_module._Viewer(updates, stop)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(updates.run)
+        assert (await one.next_data()).startswith(b"event: parts")
+        stop.set()
+        assert {await one.next_data() for _ in range(5)} == {b"event: stopping\ndata: null\n\n"}
+        nursery.cancel_scope.cancel()
+
+
+def test_a_browser_outwaits_a_late_pulse_and_notices_a_silent_agent_within_two_seconds():
+    (silent_ms,) = re.findall(r"const SILENT_MS = (\d+)", (HERE / "stream.js").read_text())
+    assert 3 * site_module.PULSE_S <= int(silent_ms) / 1000 < 2
 
 
 async def test_all_viewers_share_one_rendering_that_stops_when_the_last_one_leaves(tmp_path):

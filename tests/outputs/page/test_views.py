@@ -1,5 +1,6 @@
 """The text and the links of the pages, and that text from outside cannot become markup in them."""
 
+import json
 import re
 from html import unescape
 from math import inf
@@ -12,11 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from canary.events import AddressPath, Availability, Blind, PathMeasured, PathState
+from canary.events import AddressPath, Availability, Blind, MaintenanceWindow, PathMeasured, PathState
 from canary.journal import follow
+from canary.journal.maintenance import store_window
 from canary.outputs.briefing import briefing
 from canary.outputs.page import views as views_module
 from canary.outputs.page.history import History, PastPeriod
+from canary.outputs.page.past import PAST_SHOWN, RECENT_S
 from canary.outputs.page.views import POLICY, Views, _incident_lanes, _step_links
 from canary.outputs.report.charts import Axis, Bar, Scale
 from canary.outputs.report.steps import ChartStep
@@ -216,7 +219,39 @@ def test_a_step_of_the_timeline_has_its_position_its_times_and_its_share():
 
 
 def test_the_page_of_a_runbook_has_all_its_sections(views):
-    assert "<h2>Look closer</h2>" in page(views, "/runbook?kind=lost")
+    assert ">Look closer</h2>" in page(views, "/runbook?kind=lost")
+
+
+def test_only_the_runbook_of_an_incident_shows_how_to_stop_its_alerts(views):
+    for command in ("canary ack", "canary maintenance start", "canary maintenance end"):
+        assert command in page(views, "/runbook?kind=lost")
+    assert "Stop the alerts" not in page(views, "/runbook?kind=spool")
+
+
+def test_past_incidents_are_a_list_of_links_and_the_last_one_is_at_the_top_for_a_while(tmp_path):
+    history = History(tmp_path / "none")
+    ended = [
+        replace(incident(), id=f"i{number}", resolved_wall=HEALTHY.wall - 100 + number)
+        for number in range(PAST_SHOWN + 2)
+    ]
+    history.incidents = [*ended, incident()]
+    views, reports = Views(tmp_path / "none", history), [f"incident?id={one.id}" for one in reversed(ended)]
+    parts = json.loads(page(views, "/parts"))
+    assert links(parts["past"]) == reports[:PAST_SHOWN]
+    assert "lists the other 2" in parts["past"]
+    assert links(parts["incidents"]) == reports[:1]
+    later = json.loads(page(views, "/parts", replace(HEALTHY, wall=HEALTHY.wall + RECENT_S)))
+    assert links(later["incidents"]) == []
+
+
+def test_a_planned_window_is_shown_with_the_command_that_cancels_it(tmp_path):
+    window = MaintenanceWindow("w1", NOW + 3600, NOW + 7200, ("us-east",), "new disks")
+    history = History(tmp_path / "canary.sqlite", lambda: NOW)
+    with journal_of(tmp_path, outage()) as journal:
+        store_window(journal, window, NOW)
+        history.read(journal)
+    shown = words_of(page(Views(tmp_path / "canary.sqlite", history), "/"))
+    assert re.search("Planned from .* for 1 h, on us-east: new disks.*canary maintenance end w1", shown)
 
 
 def test_the_page_of_an_incident_is_its_report(views):

@@ -159,7 +159,7 @@ async def test_a_site_answers_all_other_paths_with_their_query():
         found = await client.get("/page?a=%20b", headers={"accept": "text/html"})
         assert (found.text, found.headers["x-page"]) == ("/page a=%20b text/html", "one")
         assert (await client.get("/metrics", headers={"accept": "x"})).text == "you take x"
-        assert (await client.get("/other")).text == "not found; the pages are /metrics\n"
+        assert (await client.get("/other")).text == "not found; the pages are / (the live page), /metrics\n"
 
 
 async def test_the_pages_of_a_site_require_the_password(tmp_path):
