@@ -12,17 +12,18 @@ import click
     default="127.0.0.1:0",
     help="Serve the live page on this address. Port 0 is any free port.",
 )
-@click.option("--stay", is_flag=True, help="Keep monitoring and serving the page afterwards, until Ctrl-C.")
+@click.option("--stay", is_flag=True, help="Wait for Ctrl-C at the end, also without a terminal.")
 def demo(**options: Any) -> None:
     """Watch a simulated chat fail and recover.
 
     The simulated chat of `canary demo` has three nodes, and runs inside canary's own process. One node gets a
     faulty build that passes no messages to the other nodes, and is then rolled back. The test clients, the
     detection and the screens are those of `canary run`. The demo takes about a minute, needs no
-    configuration, and leaves no file.
+    configuration, and leaves no file. In a terminal, it then serves the live page and the incident's report
+    until Ctrl-C. Otherwise it prints the report and ends.
 
     Exit codes: 0 canary reported the simulated failure and its end, 2 usage error, 3 canary missed one of
-    the two, 130 interrupted.
+    the two, 130 interrupted earlier.
 
     \b
     canary demo

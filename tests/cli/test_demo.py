@@ -17,6 +17,7 @@ def test_the_demo_pages_for_the_broken_node_then_resolves_and_leaves_no_file(tmp
     assert "simulated" in done.complaints[0]
     assert re.search(r"http://127\.0\.0\.1:[1-9]\d*/$", done.complaints[1])
     assert re.search("Deploying.*PAGE.*roll back local-fanout.*Rolling.*RESOLVED", done.stdout, re.DOTALL)
+    assert re.search("RESOLVED.*\n# .*local-fanout", done.stdout, re.DOTALL), "the report is missing"
     assert list(tmp_path.iterdir()) == []
 
 

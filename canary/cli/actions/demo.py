@@ -7,7 +7,9 @@ from pathlib import Path
 from random import Random
 from secrets import token_hex
 from tempfile import TemporaryDirectory
+from urllib.parse import urlencode
 
+import click
 import trio
 
 from canary.agent import Agent, run_agent, wall_offset_s
@@ -17,9 +19,12 @@ from canary.cli.timeline import Steps
 from canary.cli.view import view_of
 from canary.config import parse
 from canary.drivers.plugins import Drivers
-from canary.events import Change, EventHandlers, IncidentChanged
+from canary.events import Change, EventHandlers, Incident, IncidentChanged
+from canary.journal import follow
 from canary.judge.spotcheck import Health
 from canary.outputs.console.background import background_output
+from canary.outputs.report.postmortem import render_postmortem
+from canary.outputs.report.reading import incident_report
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT, MemoryNetwork
 
@@ -50,19 +55,27 @@ DOWNTIME_S = 0.5
 PATIENCE_S = 120.0
 """The longest time from the deploy to the end of the incident."""
 
+LAST_LOOK_S = 5.0
+"""A demo that does not wait for its user ends so long after the incident, so that an open page shows that."""
+
+END_TEXT = "The demo has ended. Next: type canary init, which writes a configuration for your own chat."
+
 
 def demo(listen: str, stay: bool) -> None:
     """Run `canary demo`. The arguments are its options."""
     say("The chat is simulated, inside this process. The test clients, detection and screens are real.")
-    story = _Story(stay)
+    story = _Story(stay or sys.stdout.isatty())
     with TemporaryDirectory(prefix="canary-demo-") as folder:
-        watch = partial(_watch, story, listen, Path(folder, "canary.sqlite"))
+        journal = Path(folder, "canary.sqlite")
         with background_output():
-            run_main(partial(run_until_signal, watch))
+            run_main(partial(_watch_until_left, story, listen, journal))
+        if story.incident and not story.stays:  # its link would lead nowhere now
+            with follow(journal) as follower:
+                click.echo(f"\n{render_postmortem(incident_report(follower, story.incident))}")
     say(story.result)
-    if not story.resolved.is_set():
+    if story.incident is None:
         sys.exit(Health.INCONCLUSIVE.value)
-    if not stay:
+    if not story.stays:
         say("`canary demo --stay` keeps the live page and the incident's report open until Ctrl-C.")
     say("Next: `canary init` writes a configuration for your own chat.")
 
@@ -81,9 +94,10 @@ class _Story:
         self.steps = Steps(can_redraw())
         self.page = ""
         self.result = "The demo was inconclusive, probably because this machine is too busy. Run it again."
-        self.resolved = trio.Event()
-        self._serving, self._opened = trio.Event(), trio.Event()
-        self._stays = stays
+        self.incident: Incident | None = None
+        """None until it is resolved."""
+        self.stays = stays
+        self._serving, self._opened, self._resolved = trio.Event(), trio.Event(), trio.Event()
 
     def note_page(self, url: str) -> None:
         self.page = url
@@ -94,7 +108,8 @@ class _Story:
         if changed.change is Change.OPENED:
             self._opened.set()
         elif changed.change is Change.RESOLVED:
-            self.resolved.set()
+            self.incident = changed.incident
+            self._resolved.set()
 
     async def play(self, network: MemoryNetwork, stop: trio.Event) -> None:
         show = partial(self.steps.show, "demo")
@@ -110,12 +125,24 @@ class _Story:
             await trio.sleep(BROKEN_S)
             show(f"Rolling {NODE} back to {GOOD.name}.")
             await network.restart(NODE, DOWNTIME_S, GOOD)
-            await self.resolved.wait()
+            await self._resolved.wait()
             self.result = f"Canary paged {paged_s:.0f} s after the faulty deploy, and saw the chat recover."
-        if self._stays:
-            show(f"{self.result} Ctrl-C ends the demo.")
-        else:
+        if not self.stays:
+            await trio.sleep(LAST_LOOK_S)
             stop.set()
+            return
+        show(self.result)
+        if self.incident:
+            show(f"Report: {self.page}incident?{urlencode({'id': self.incident.id})}")
+        show("Ctrl-C ends the demo.")
+
+
+async def _watch_until_left(story: _Story, listen: str, journal: Path) -> None:
+    try:
+        await run_until_signal(partial(_watch, story, listen, journal))
+    except KeyboardInterrupt:
+        if story.incident is None:  # afterwards it is the usual way to leave
+            raise
 
 
 async def _watch(story: _Story, listen: str, journal: Path) -> None:
@@ -135,6 +162,7 @@ async def _watch(story: _Story, listen: str, journal: Path) -> None:
             outputs=[EventHandlers({IncidentChanged: story.observe})],
             network=network,
             on_serving=story.note_page,
+            end_text=END_TEXT,
         )
         nursery.start_soon(story.play, network, agent.stop)
         await run_agent(agent)
