@@ -65,17 +65,16 @@ def last_stretch(calls: Sequence[Tried]) -> Sequence[Tried]:
     broken = {node for node, (_, is_broken) in _states_of_nodes(calls).items() if is_broken}
     elsewhere = [call for call in calls if call.node not in broken]
     first, _ = last_change([bool(call.error) for call in elsewhere])
-    return _from(calls.index(elsewhere[first]), calls) if first else calls
+    changed = calls[calls.index(elsewhere[first]) :] if first else calls
+    return changed if len(changed) >= STRETCH_CALLS_MIN else calls
 
 
 def since_last_node_change(calls: Sequence[Tried]) -> Sequence[Tried]:
     """Return the calls since a further node began to fail always, or since a node's failure rate changed."""
-    begins = sorted(begin for begin, _ in _states_of_nodes(calls).values())
-    return _from(begins[-1], calls) if len(begins) > 1 else calls
-
-
-def _from(position: int, calls: Sequence[Tried]) -> Sequence[Tried]:
-    return calls[position:] if len(calls) - position >= STRETCH_CALLS_MIN else calls
+    onset = next((position for position, call in enumerate(calls) if call.error), 0)
+    begins = [begin for begin, _ in _states_of_nodes(calls).values()]
+    changes = [begin for begin in begins if onset < begin <= len(calls) - STRETCH_CALLS_MIN]
+    return calls[max(changes, default=0) :]
 
 
 def _states_of_nodes(calls: Sequence[Tried]) -> dict[str, tuple[int, bool]]:

@@ -41,6 +41,11 @@ def test_the_page_for_a_total_lateness_counts_the_messages_that_are_only_overdue
     assert list(findings(play(script, seed=691180))) == []
 
 
+def test_logins_that_go_from_timing_out_at_times_to_always_get_an_update():
+    script = Script("login", "timed out", "all", "growing", 3, "fixed", "restart")
+    assert list(findings(play(script, seed=5064))) == []
+
+
 class SpreadSends(Operator):
     async def play(self) -> None:
         self._chat.spreads_sends = True
