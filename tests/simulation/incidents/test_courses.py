@@ -15,6 +15,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
 @pytest.mark.parametrize(
     ("kind", "seed"),
     [
+        ("plain", 5066),  # chance sends 14 reads in a row past the faulty one of three nodes
         ("flapping", 707),
         ("phases", 708),  # lost messages become slow ones
         ("partial", 709),

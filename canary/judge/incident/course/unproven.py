@@ -15,7 +15,7 @@ Incidents are *beside* each other if they have a shard in common.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from itertools import takewhile
 from math import inf
 from statistics import median_low
@@ -171,7 +171,7 @@ def _failed_last_calls(tests: FailureTests, stated: Outline, neighbours: Neighbo
                 last_errors = {call.node: call.error for call in calls}
                 for node in sorted(filter(last_errors.get, blamed_nodes)):
                     yield f"the last of the {NOUNS[aspect]} at {node} has failed"
-                if _is_of_calls(stated) and (skipped := _skipped_nodes(calls)):
+                if _is_of_calls(stated) and (skipped := _skipped_nodes(calls, connected_nodes)):
                     yield f"none of the {NOUNS[aspect]} since the last failure has reached {min(skipped)}"
 
 
@@ -179,16 +179,17 @@ def _is_of_calls(stated: Outline) -> bool:
     return all(ASPECTS[kind] in CALL_RULES for kind in (stated.kind, *stated.also))
 
 
-def _skipped_nodes(calls: Sequence[Tried]) -> set[str]:
+def _skipped_nodes(calls: Sequence[Tried], connected_nodes: Set[str]) -> set[str]:
     """Return the nodes that a load balancer has given none of the calls since the last failed one.
 
     Any of them may still fail, however many have been repaired. Once chance would have reached each, they
-    count as gone.
+    count as gone. That takes twice as many calls if one still has a session, and so can only be drained.
     """
     later = list(takewhile(lambda call: not call.error, reversed(calls)))
     nodes = {call.node for call in calls} - {UNKNOWN}
     skipped = nodes - {call.node for call in later}
-    return set() if not skipped or is_no_chance(len(nodes), len(later)) else skipped
+    counted = len(later) if skipped.isdisjoint(connected_nodes) else len(later) // 2
+    return set() if not skipped or is_no_chance(len(nodes), counted) else skipped
 
 
 def _age_limit(
