@@ -31,7 +31,7 @@ from canary.judge.place.certainty import CERTAIN_ODDS, is_refusal
 from canary.judge.place.failing_paths import FailingPaths, joined_paths
 from canary.judge.place.place import Place, scope_place
 from canary.judge.place.suspects import described_parts, is_down, is_on_a_link
-from canary.judge.record.rates import NEARLY_ALL
+from canary.judge.record.rates import NEARLY_ALL, STRETCH_CALLS_MIN
 from canary.judge.share.leading import has_share, is_sample, leading_row
 from canary.judge.share.sums import stated_rows
 from canary.judge.timeline.rollouts import SOON_S, WORKED_S
@@ -81,7 +81,7 @@ def _delivery_place(incident: Incident) -> Place:
         return Place(down=tuple(incident.down_nodes), is_chat_down=True)
     rows = stated_rows(incident)
     place = scope_place(incident.scope, incident.kind, incident.topology, rows, incident.pattern)
-    if place.nodes and _do_all_calls_fail(incident, rows):
+    if place.nodes and _fails_everywhere(incident, place, rows):
         return Place()
     if place.doubt is Doubt.ONE_ACCOUNT and _is_beyond_one_account(incident, place, rows):
         odds = (rule.basis.odds for rule in incident.scope.rules if rule.basis and rule.doubt)
@@ -106,13 +106,19 @@ def _delivery_place(incident: Incident) -> Place:
     return replace(place, working=_working_nodes(incident, rows, place))
 
 
-def _do_all_calls_fail(incident: Incident, rows: Sequence[ResultRow]) -> bool:
-    """Return True if calls through a load balancer fail wherever they go.
+def _fails_everywhere(incident: Incident, place: Place, rows: Sequence[ResultRow]) -> bool:
+    """Return True if nearly all tests fail, also outside `place`.
 
-    A row counts a failed call at once. The scope gets it later, and may still name only the first node.
+    A row follows a growth at once. The scope counts older tests too, and may still name only the first node.
     """
-    sampled = (row for row in rows if row.kind is incident.kind and is_sample(row) and has_share(row))
-    return not incident.has_stopped and any(row.share >= NEARLY_ALL for row in sampled)
+
+    def is_beyond_place(row: ResultRow) -> bool:
+        if is_sample(row):
+            return row.tests >= STRETCH_CALLS_MIN and not row.node
+        return any(set(pair).isdisjoint(place.nodes) for pair in row.node_pairs)
+
+    total = (row for row in rows if row.alarm is RowAlarm.OWN and row.share >= NEARLY_ALL)
+    return not incident.has_stopped and any(map(is_beyond_place, total))
 
 
 def _is_beyond_one_account(incident: Incident, place: Place, rows: Sequence[ResultRow]) -> bool:

@@ -59,3 +59,15 @@ def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
 def test_the_first_page_names_the_node_before_the_statistics_could():
     played = play(Script("history", "refused", "one", "growing", 3, "fixed", "restart"), seed=43306640)
     assert "n1" in played.messages[0].briefing["where"]
+
+
+@pytest.mark.parametrize(
+    ("script", "seed"),
+    [
+        (Script("send", "slow", "one", "growing", 3, "fixed", "in place"), 5034),
+        (Script("connect", "timed out", "one", "growing", 12, "new", "in place"), 5178),
+    ],
+    ids=str,
+)
+def test_the_first_node_is_no_longer_the_place_once_all_tests_fail(script, seed):
+    assert [one for one in findings(play(script, seed)) if one.aspect == "place"] == []
