@@ -60,7 +60,7 @@ def judged(kind: Kind, number: int) -> list[Closed]:
             rig.store = rig.replay = None
             beat = unanswered(rig)
         case Kind.LOST | Kind.STALE:  # it arrives everywhere, and only the look-ups show the failure
-            rig.store = False
+            rig.store, rig.replay = False, kind is Kind.STALE
             beat = sample(rig)
             rig.until(4)
             rig.store = kind is Kind.STALE
