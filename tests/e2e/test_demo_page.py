@@ -23,19 +23,16 @@ fail by it."""
 
 @pytest.fixture(scope="module")
 def demo(chromium) -> Iterator[Terminal]:
-    """Yield the terminal of a demo whose page is open."""
+    """Yield the terminal of a demo that has played to its end, with its page open."""
     address = f"127.0.0.1:{free_port()}"
     with terminal("demo", "--listen", address) as shown:
         wait_until(lambda: address in shown.text)
         chromium.open(f"http://{address}/", 1000, 800)
+        wait_until(lambda: "Ctrl-C ends the demo" in shown.text, 2 * HANG_S)
         yield shown
 
 
-# The tests run in this order.
-
-
 def test_the_demo_ends_on_the_recovery_and_keeps_serving_its_report(demo, chromium):
-    wait_until(lambda: "Ctrl-C ends the demo" in demo.text, 2 * HANG_S)
     wait_for(chromium, "#incidents .badge", "RESOLVED")
     wait_for(chromium, "#past", "did not arrive")
     report = chromium.evaluate("document.querySelector('#incidents .links a').href")
@@ -60,7 +57,7 @@ def test_a_hidden_tab_is_not_green_while_its_agent_is_stopped(demo, chromium):
         wait_for(chromium, "#state .badge", "OK")
 
 
-def test_leaving_the_demo_is_no_error(demo, chromium):
+def test_leaving_the_demo_is_no_error(demo, chromium):  # it must be the last test
     demo.press_ctrl_c()
     assert demo.wait_ended() == 0
     wait_for(chromium, "#stale.ended", "The demo has ended")

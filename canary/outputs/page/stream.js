@@ -40,7 +40,7 @@ const noteUpdate = watchdog(UNCHANGED_MS, () => staleMessage ?? reportStale());
 const noteProgress = watchdog(RECONNECT_MS, () => connection.abort());
 
 function handle(event) {
-  const [, name, data] = event.match(/^event: (\w+)\ndata: (.*)$/s) ?? []; // a pulse is a comment
+  const [, name, data] = event.match(/^event: (\S+)\ndata: (.*)$/s) ?? []; // a pulse is a comment
   if (name === "end-text") endText = JSON.parse(data);
   if (name === "stopping") reportStale(true);
   if (name !== "parts") return;
