@@ -138,11 +138,10 @@ class XmppProbeSession:
         refusals = self._refusals[name] = []
         try:
             await self.stream.deliver([element("message", {**header, "to": to}, *inside) for to in receivers])
-            for room in self.rooms.intersection(receivers):
-                # A room may refuse a message after the server has acknowledged it, but before it answers a
-                # later request.
-                with suppress(StanzaError):
-                    await self.stream.ask("get", room, element("ping", {"xmlns": "urn:xmpp:ping"}))
+            # The server may return a message after it has acknowledged it, but before it answers a later
+            # request to the same address.
+            with suppress(StanzaError):
+                await self.stream.ask("get", receivers[-1], element("ping", {"xmlns": "urn:xmpp:ping"}))
         finally:
             del self._refusals[name]
             if not self._refusals:
