@@ -16,6 +16,11 @@ def copy(source: socket.socket, target: socket.socket) -> None:
 if __name__ == "__main__":
     server = socket.create_server((sys.argv[1], int(sys.argv[2])))
     while True:
-        ends = server.accept()[0], socket.create_connection((sys.argv[3], int(sys.argv[4])))
+        client, _ = server.accept()
+        try:
+            ends = client, socket.create_connection((sys.argv[3], int(sys.argv[4])))
+        except ConnectionError:  # the target restarts
+            client.close()
+            continue
         for direction in (ends, ends[::-1]):
             Thread(target=copy, args=direction).start()
