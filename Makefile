@@ -10,10 +10,9 @@ AUTHORITIES := $(CURDIR)/tests/authorities
 without = $(addprefix --ignore=tests/,$(1))
 # MARKS narrows the suites that take minutes: `.ci/run` sets it to `not long`, and `make long` to `long`.
 marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
-# For the oldest supported Python, because some packages need a later 3.11 than that of Debian 12.
-COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url --python-version 3.11.0
+COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
 
-.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image chart release lock clean
+.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image chart release lock clean
 
 FIRST_TARGETS := demo demo-jaeger test check test-heavy golden reference docs ci long clean help-all
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -82,9 +81,6 @@ lowest: .venv/ready ## test with the lowest version of each dependency that pypr
 		$$(grep -oE '^($(LOWEST_TOOLS))==\S+' requirements.lock)
 	@[ ! -e $(BIN)/nats-server ] || cp $(BIN)/nats-server build/lowest/bin/
 	@build/lowest/bin/pytest -q -n 2 --dist loadscope -p no:cacheprovider $(LOWEST_TESTS) -m "not e2e and not slow"
-
-newest:          ## run the demo and the tests with the newest supported Python, in a copy of this tree
-	@$(PYTHON) tools/newest_python.py demo test test-heavy
 
 slow: .venv/ready ## run the tests that take seconds, such as every fault that the cluster can inject
 	@$(BIN)/pytest -q -n 3 --dist loadfile $(call without,e2e kubernetes sdk servers simulation/whole) -m slow
@@ -159,6 +155,7 @@ tools-e2e:
 	@$(PYTHON) tools/prometheus.py path prometheus
 	@$(PYTHON) tools/chromium.py
 	@$(PYTHON) tools/shells.py
+	@$(PYTHON) tools/image_python.py
 
 tools-servers:
 	@$(PYTHON) tools/servers.py install all
@@ -242,7 +239,7 @@ lock: .venv/ready ## renew every lock file of Python packages
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/channels.in -o tools/locks/channels.lock
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/locust.in -o tools/locks/locust.lock
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/podman-compose.in -o tools/locks/podman-compose.lock
-	@$(COMPILE) --upgrade --only-binary :all: --excludes tools/locks/open-webui.excludes tools/locks/open-webui.in -o tools/locks/open-webui.lock
+	@$(COMPILE) --upgrade --only-binary :all: --python-version 3.11 --excludes tools/locks/open-webui.excludes tools/locks/open-webui.in -o tools/locks/open-webui.lock
 
 clean:           ## remove everything that the targets created
 	@rm -rf .venv .cluster .rehearsals build dist .image .jaeger .kubernetes .linters .locust .podman .prometheus .python .servers .mypy_cache .pytest_cache .ruff_cache .hypothesis tests/sdk/node_modules tests/sdk/recipes/node_modules tests/monitoring/node_modules
@@ -250,9 +247,8 @@ clean:           ## remove everything that the targets created
 # pip installs uv, and uv installs the rest in a third of the time that pip takes. Both check every package against its hash.
 # All of it is compiled, so that the first start of a command or of a test cluster is as fast as the others.
 .venv/ready: requirements.lock tools/locks/uv.lock pyproject.toml
-	@command -v $(PYTHON) >/dev/null || { echo "python3 is missing: apt-get install python3 python3-venv"; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "Python 3.11 or later is required; choose one with: make PYTHON=python3.12"; exit 1; }
-	@$(PYTHON) -c 'import venv, ensurepip' 2>/dev/null || { echo "venv is missing: apt-get install python3-venv"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' || { echo "Python 3.15 or later is required; choose one with: make PYTHON=python3.15"; exit 1; }
+	@$(PYTHON) -c 'import venv, ensurepip' 2>/dev/null || { echo "venv is missing: on Debian and Ubuntu, install python3.15-venv"; exit 1; }
 	@echo "installing into .venv"
 	@$(PYTHON) -m venv .venv
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes -r tools/locks/uv.lock

@@ -34,7 +34,7 @@ def retry_after_s(text: str) -> float:
         date = parsedate_to_datetime(text)
         # The form of asctime names no zone, and is in UTC (RFC 9110, section 5.6.7).
         return max(0.0, date.replace(tzinfo=date.tzinfo or UTC).timestamp() - time.time())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0.0
 
 

@@ -1,12 +1,7 @@
 """Limits the size of dictionaries whose keys come from outside, so that they cannot fill the memory."""
 
-from typing import TypeVar
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-
-
-def put_bounded(table: dict[Key, Value], key: Key, value: Value, size_max: int) -> None:
+def put_bounded[Key, Value](table: dict[Key, Value], key: Key, value: Value, size_max: int) -> None:
     """Set `table[key]`, and delete the oldest key if there are more than `size_max`.
 
     A known key keeps its age.

@@ -276,7 +276,7 @@ class Capabilities:
     """Whether `Receipt.intact` covers the text. False for a chat that changes texts by design."""
     not_judged: tuple[str, ...] = ()
     """What canary cannot judge on this shard and why, each as a clause for people."""
-    of_shard: Callable[[Any], "Capabilities"] | None = None
+    of_shard: Callable[[Any], Capabilities] | None = None
     """For a driver whose capabilities depend on the shard. It gets the shard's `canary.config.table.Table`,
     reads its own keys and tables from it, and returns the capabilities of this shard, which become
     `Shard.driver`.

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from functools import cache
 
 YOUNG_MAX = 20_000
-"""Python searches for garbage each time this many objects were created and not deleted, 700 by default. One
+"""Python searches for garbage each time this many objects were created and not deleted, 2000 by default. One
 search takes up to a millisecond. Nearly all objects of an agent are deleted without it. An agent that no
 longer grows may not search for hours, so what is renewed, such as a session, must leave no reference cycle.
 """

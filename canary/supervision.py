@@ -20,7 +20,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from math import inf
 from random import Random
-from typing import TypeVarTuple
 
 import trio
 
@@ -38,8 +37,6 @@ It is longer than any wait, so a part that fails at each start always counts.
 
 REPEAT_AFTER_S = 60.0
 """The same bug in the same part is reported at most once in this time."""
-
-Arguments = TypeVarTuple("Arguments")
 
 
 class Supervisor:
@@ -110,7 +107,7 @@ class isolated:
         self.failed = False
         """True after the block if a bug has ended it."""
 
-    def __enter__(self) -> "isolated":
+    def __enter__(self) -> isolated:
         return self
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
@@ -129,7 +126,7 @@ class isolated:
         return isinstance(error, Exception) and not isinstance(error, self._fatal)
 
 
-async def keep_running(
+async def keep_running[*Arguments](
     part: str,
     task: Callable[[*Arguments], Awaitable[object]],
     *arguments: *Arguments,

@@ -195,7 +195,7 @@ def read_origin(heartbeat: Recognised) -> Origin | None:
     try:
         seq, period_ms, due_ns = (int(body[key]) for key in ("seq", "period_ms", "due_ns"))
         is_own_id = heartbeat_id(heartbeat.id.partition(".")[0], sender_of(heartbeat.id), seq) == heartbeat.id
-    except (IndexError, KeyError, OverflowError, TypeError, ValueError):
+    except IndexError, KeyError, OverflowError, TypeError, ValueError:
         return None
     if not (heartbeat.intact and is_own_id and 0 < period_ms < PERIOD_MS_MAX and 0 <= due_ns < DUE_NS_MAX):
         return None
@@ -221,7 +221,7 @@ def due_wall(message: Mapping[str, Any], fleet: str) -> float:
         return inf
     try:
         return float(str(body.get("due_ns"))) / 1e9
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return inf
 
 

@@ -41,7 +41,7 @@ def process_identity(pid: int) -> str | None:
     """
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None
     fields = stat.rpartition(")")[2].split()
     # A zombie has ended already.
@@ -115,7 +115,7 @@ class Spawner:
         self._reading = asyncio.create_task(self._read())
 
     @classmethod
-    async def start(cls, stderr: Path, *, otlp: bool) -> "Spawner":
+    async def start(cls, stderr: Path, *, otlp: bool) -> Spawner:
         """Start the spawner process. With `otlp`, it also imports the libraries that export spans."""
         with stderr.open("ab") as output:
             process = await asyncio.create_subprocess_exec(

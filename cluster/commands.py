@@ -240,7 +240,7 @@ class RequestHandler:
             yield event
         yield _result(output.event_names)
 
-    async def _roll_back(self, regions: list[str], output: "_RollOutput") -> None:
+    async def _roll_back(self, regions: list[str], output: _RollOutput) -> None:
         """Return all nodes of these regions to the builds before the current deploy."""
         for name in regions:
             self._deploys[name].is_rolling_back = True

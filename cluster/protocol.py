@@ -180,7 +180,7 @@ def _claims(token: str, secret: str, clock_ahead_s: float) -> Mapping[str, Any]:
     try:
         # By the standard, `iat` (issued at) does not limit a token's validity. Stream refuses a time in the
         # future all the same, with code 42.
-        return jwt.decode(token, secret, algorithms=["HS256"], options=options, leeway=-abs(clock_ahead_s))
+        return jwt.decode(token, jwt.Key.from_secret(secret), options=options, leeway=-abs(clock_ahead_s))
     except jwt.ExpiredSignatureError:
         raise ApiError(401, 40, "token is expired") from None
     except jwt.ImmatureSignatureError as error:

@@ -134,7 +134,7 @@ async def _read(websocket: WebSocket, node: Node, socket: Socket) -> None:
         while True:
             await websocket.receive_text()
             node.build.send(socket, frame({**node.health_check(), "connection_id": socket.connection}))
-    except (WebSocketDisconnect, KeyError):
+    except WebSocketDisconnect, KeyError:
         # A binary frame raises KeyError. No client of this protocol sends one.
         return
 
@@ -157,7 +157,7 @@ async def _close(websocket: WebSocket, code: int) -> None:
     try:
         async with asyncio.timeout(CLOSE_TIMEOUT_S):
             await websocket.close(code)
-    except (TimeoutError, WebSocketDisconnect, RuntimeError):
+    except TimeoutError, WebSocketDisconnect, RuntimeError:
         # The client is gone (Starlette raises RuntimeError then) or does not read. The server drops the
         # connection.
         return

@@ -77,7 +77,7 @@ class Region:
     """The nodes of one region, with their processes. Implements `cluster.deploy.Shard`."""
 
     region: str
-    stack: "Stack"
+    stack: Stack
     running: dict[str, NodeProcess]
     deploy_history: list[dict[str, str]] = field(default_factory=list)
     """The intended build of each node after every deploy, oldest first.
@@ -292,7 +292,7 @@ class Stack:
         try:
             async with asyncio.timeout(NODE_READY_TIMEOUT_S):
                 await await_routes([node.nats_url for node in self.layout.shard(region)])
-        except (StoreError, OSError):  # also the timeout
+        except StoreError, OSError:  # also the timeout
             raise StackError(f"the nats-servers of {region} did not connect to each other") from None
 
     def _record(self) -> None:
@@ -380,7 +380,7 @@ async def health(host: str) -> str | None:
                 answer = await reader.read()
             finally:
                 writer.close()
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return None
     _, _, body = answer.partition(b"\r\n\r\n")
     return str(json.loads(body)["state"]) if body else None

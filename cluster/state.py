@@ -45,7 +45,7 @@ class StateDirectory:
         self._lock = lock
 
     @classmethod
-    def claim(cls, path: Path) -> "StateDirectory":
+    def claim(cls, path: Path) -> StateDirectory:
         """Lock the directory, creating it if necessary, and remove what a crashed cluster left in it.
 
         Raises StateError if a running cluster holds the lock, or if the directory contains other files.

@@ -109,7 +109,7 @@ class Store:
         self._stream = client.jetstream(timeout=ANSWER_TIMEOUT_S)
 
     @classmethod
-    async def connect(cls, url: str, node: str) -> "Store":
+    async def connect(cls, url: str, node: str) -> Store:
         """Connect to the nats-server at `url`. Raises nats.errors.Error if it does not answer."""
         client = await nats.connect(url, name=node, max_reconnect_attempts=-1, reconnect_time_wait=0.1)
         return cls(client)

@@ -13,7 +13,6 @@ from pathlib import Path
 from random import Random
 from socket import gethostname
 from tempfile import TemporaryDirectory
-from typing import TypeVar
 
 import httpx
 import pytest
@@ -72,8 +71,6 @@ from tests.support.ports import free_port
 from tests.support.proving import HANG_S
 from tests.support.simulated import demo_config, one_shard, own_regions, two_nodes
 
-T = TypeVar("T")
-
 PAGED_S = 12.0
 """Long enough for a faulty node to be paged, with heartbeats in the air."""
 
@@ -117,7 +114,7 @@ async def run(
     return events
 
 
-def in_virtual_time(config: Config, main: Callable[[MemoryNetwork], Awaitable[T]]) -> T:
+def in_virtual_time[T](config: Config, main: Callable[[MemoryNetwork], Awaitable[T]]) -> T:
     """Call `main` with a chat in memory for the shards of `config`, and return its result."""
 
     async def with_network() -> T:

@@ -400,12 +400,6 @@ def test_no_two_classes_share_a_name():
     assert {name: files for name, files in files_by_name.items() if len(files) > 1} == {}
 
 
-def test_a_group_with_a_possessive_quantifier_is_atomic():
-    """Python 3.11.2 keeps what a failed repetition of any other group has consumed (CPython's gh-106052)."""
-    lines = (line for path in CANARY + CLUSTER for line in path.read_text().splitlines())
-    assert [line for line in lines if re.search(r"[^(]\)[*+?]\+", line) and "(?>" not in line] == []
-
-
 SUITES = {
     "bench": "bench",
     "catalogue": "e2e",

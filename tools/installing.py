@@ -127,12 +127,14 @@ class PythonProgram:
     lock: Path
     """A requirements file with the hash of every package. `make lock` renews it."""
 
+    python: Path = Path(sys.executable)
+
     def install(self) -> None:
         """Install the locked packages unless this lock file is installed already. Raises InstallError."""
         installed = self.place / "installed.lock"
         if installed.exists() and installed.read_bytes() == self.lock.read_bytes():
             return
-        run([sys.executable, "-m", "venv", "--clear", self.place])
+        run([self.python, "-m", "venv", "--clear", self.place])
         # Wheels only: a build from source would run build tools that no hash covers.
         flags = ["-q", "--disable-pip-version-check", "--require-hashes", "--only-binary", ":all:"]
         run([self.place / "bin" / "pip", "install", "--no-deps", *flags, "-r", self.lock])

@@ -49,7 +49,6 @@ PARTS = {
     "endurance": Part("e2e"),
     "sim-cut-off": Part("simulation"),
     "sim-limits": Part("simulation"),
-    "newest": Part(ALONE),
     "catalogue": Part(ALONE),
     "e2e-quiet": Part(ALONE, "long"),
     "servers-alone": Part(ALONE),

@@ -21,6 +21,8 @@ APPS = HERE.parent / "tests" / "servers" / "custom" / "apps"
 POSTGRES = DebianPackage("postgresql", provides="/usr/lib/postgresql/*/bin/postgres")
 NPM = DebianPackage("npm", provides="npm")
 REDIS = DebianPackage("redis-server", provides="redis-server")
+OLDER_PYTHON = CondaPackages(PLACE / "python", ("python=3.11",))
+"""For Open WebUI, which pins packages that have no build for the project's Python."""
 CENTRIFUGO = GoProgram(
     binary=PLACE / "bin" / "centrifugo",
     module="github.com/centrifugal/centrifugo/v6",
@@ -75,7 +77,13 @@ SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackage
             for gem in ("actioncable", "railties", "redis")
         ),
     ),
-    "open-webui": (REDIS, PythonProgram(PLACE / "open-webui", HERE / "locks" / "open-webui.lock")),
+    "open-webui": (
+        REDIS,
+        OLDER_PYTHON,
+        PythonProgram(
+            PLACE / "open-webui", HERE / "locks" / "open-webui.lock", OLDER_PYTHON.place / "bin" / "python"
+        ),
+    ),
     "rabbitmq": (DebianPackage("rabbitmq-server", provides="/usr/lib/rabbitmq/bin/rabbitmq-server"),),
     "dotnet": (CondaPackages(PLACE / "dotnet", ("dotnet-sdk=10.0.100", "dotnet-aspnetcore=10.0.0")),),
 }

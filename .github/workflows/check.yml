@@ -1,4 +1,4 @@
-# For each change: `make check test-heavy` on each supported Python, and the suites whose result depends on no clock.
+# For each change: `make check test-heavy`, and the suites whose result depends on no clock.
 # The suites with real servers run in nightly.yml.
 name: check
 on:
@@ -14,10 +14,6 @@ jobs:
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803  # v6.1.0
         with:
@@ -25,7 +21,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c  # v6.0.0
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - name: Update the package lists, from which make downloads nats-server
         run: sudo apt-get update
       - name: Run the checks and tests, except the few that need root
@@ -44,7 +40,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c  # v6.0.0
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - name: Update the package lists, from which make downloads nats-server
         run: sudo apt-get update
       - run: make nats-server ${{ matrix.suite }} MARKS="not long"

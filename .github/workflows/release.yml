@@ -25,7 +25,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c  # v6.0.0
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - name: Build the wheel and the image
         run: make release
       - name: Check that the tag is the version

@@ -364,7 +364,7 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
     not exist, and click.UsageError if two chat servers have the same name.
     """
     driver = capabilities(chat.driver)
-    nodes = {name: url for name, url, _ in map(split_node, chat.urls, range(1, len(chat.urls) + 1))}
+    nodes = dict(split_node(url, number)[:2] for number, url in enumerate(chat.urls, 1))
     if len(nodes) < len(chat.urls):
         raise click.UsageError("two nodes have the same name")
     single = len(chat.urls) == 1 and not split_node(chat.urls[0], 1)[2]

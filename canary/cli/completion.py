@@ -59,7 +59,7 @@ def _names(context: click.Context, table: str, incomplete: str) -> list[str]:
     path = Path(context.params.get("config_path") or "regions.toml")
     try:
         found = tomllib.loads(read_text(path)).get(table, {})
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [name for name in found if name.startswith(incomplete)]
 
@@ -91,7 +91,7 @@ def example_heartbeats(
     ]
 
 
-def _incidents(context: click.Context) -> "list[Incident]":
+def _incidents(context: click.Context) -> list[Incident]:
     # The journals are the files that the option --journal names, or canary.sqlite. Newest first.
     from canary.journal import JournalError, follow
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from shlex import quote
-from typing import Any, NoReturn, TextIO, TypeVar
+from typing import Any, NoReturn, TextIO
 
 import msgspec
 from rich.console import Console
@@ -15,8 +15,6 @@ from canary.cli.default_files import DEFAULT_JOURNAL
 from canary.errors import UserError, innermost_errors
 from canary.outputs.console.terminal import TextConsole, wrap
 from canary.outputs.text import json_text, printable
-
-T = TypeVar("T")
 
 PIPE_COLUMNS = 10_000
 """Width of tables that do not go to a terminal; wider than any table or line, so that nothing is wrapped."""
@@ -111,7 +109,7 @@ def exit_with(error: str) -> NoReturn:
     raise ErrorExit(2, [error])
 
 
-def run_main(main: Callable[[], Awaitable[T]]) -> T:
+def run_main[T](main: Callable[[], Awaitable[T]]) -> T:
     """Run the async function `main` with trio and return its result.
 
     If it raises a UserError, print the error and exit: with code 2 if the user can correct the error, else

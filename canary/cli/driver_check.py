@@ -31,7 +31,7 @@ def _check_names(context: click.Context, parameter: click.Parameter, incomplete:
     return _check_choice().shell_complete(context, parameter, incomplete)
 
 
-def _check_choice() -> "click.Choice[str]":
+def _check_choice() -> click.Choice[str]:
     from canary.cli.actions.driver_check import DUTIES
 
     return click.Choice(list(DUTIES))

@@ -27,7 +27,7 @@ def ask_secret(question: str, before: Secret | None = None) -> Secret:
     return Secret(_prompt(question, before.reveal() if before else None, click.STRING, is_hidden=True))
 
 
-def _prompt(question: str, default: str | None, kind: "click.ParamType[Any]", is_hidden: bool = False) -> str:
+def _prompt(question: str, default: str | None, kind: click.ParamType[Any], is_hidden: bool = False) -> str:
     answer = click.prompt(
         fitted(f"{question}:", sys.stderr),
         default,

@@ -277,7 +277,7 @@ def _pass_on_signal(number: int, runner: AgentRunner, has_terminal: bool) -> Non
 def _is_terminal_closed() -> bool:
     try:
         return not os.isatty(sys.stdout.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True
 
 

@@ -2,14 +2,11 @@
 
 import signal
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
-T = TypeVar("T")
 
-
-async def run_until_signal(run: Callable[[], Awaitable[T]]) -> T:
+async def run_until_signal[T](run: Callable[[], Awaitable[T]]) -> T:
     """Call the async function `run` and return its result.
 
     On Ctrl-C or SIGTERM, cancel `run`, wait until it has released what it uses, and raise KeyboardInterrupt.

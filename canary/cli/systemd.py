@@ -59,7 +59,7 @@ class SystemdNotifier:
         self._has_failed = False
 
     @classmethod
-    def from_environ(cls, environ: Mapping[str, str], say: Callable[[str], None]) -> "SystemdNotifier":
+    def from_environ(cls, environ: Mapping[str, str], say: Callable[[str], None]) -> SystemdNotifier:
         """Create a notifier for the socket and the watchdog interval that systemd names in `environ`."""
         usec = environ.get("WATCHDOG_USEC", "")
         # systemd names the process that it supervises, because child processes inherit the variables.

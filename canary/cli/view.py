@@ -132,7 +132,7 @@ class _Resumed:
         self._unread = [first]
         self._remaining = remaining
 
-    def __aiter__(self) -> "_Resumed":
+    def __aiter__(self) -> _Resumed:
         return self
 
     async def __anext__(self) -> Event:

@@ -51,7 +51,7 @@ class WritingCommand(click.Command):
                 inputs.refuse_journal_over_input(ctx.params["journal"], ctx.params)
             return super().invoke(ctx)
 
-    def _checked_result_file(self, options: Mapping[str, Any]) -> "ResultFile | None":
+    def _checked_result_file(self, options: Mapping[str, Any]) -> ResultFile | None:
         from canary.cli import inputs, result_files
 
         output = next(option for option in self.params if isinstance(option, OutputOption))

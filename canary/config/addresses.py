@@ -58,7 +58,7 @@ def is_host(host: str | None) -> bool:
     try:
         url = httpx.URL(host=host)
         name = url.raw_host.decode().removesuffix(".") if url.host else ""
-    except (httpx.InvalidURL, UnicodeError):  # `host` raises the second for invalid Punycode
+    except httpx.InvalidURL, UnicodeError:  # `host` raises the second for invalid Punycode
         return False
     return is_address(name) or (len(name) <= HOST_CHARS_MAX and all(map(LABEL.fullmatch, name.split("."))))
 

@@ -199,7 +199,7 @@ def _sections(text: str, environ: Mapping[str, str], folder: str, *names: str) -
     return reader.table(document | reader.expanded(own), "")
 
 
-def keys(text: str, drivers: Mapping[str, Capabilities]) -> "dict[str, Key]":
+def keys(text: str, drivers: Mapping[str, Capabilities]) -> dict[str, Key]:
     """Return the path of each key, such as `heartbeat.period`, with its description for the reference.
 
     The example file `text` is read with the normal parser, which records the keys that it accepts. So the
@@ -210,7 +210,7 @@ def keys(text: str, drivers: Mapping[str, Capabilities]) -> "dict[str, Key]":
     return reader.keys
 
 
-def _config(top: "Table", receivers: Receivers | None) -> Config:
+def _config(top: Table, receivers: Receivers | None) -> Config:
     regions = tuple(_region(table) for table in top.tables("regions", required=False))
     if not top.has("regions"):
         named = top.values.get("shards")
@@ -243,7 +243,7 @@ def _config(top: "Table", receivers: Receivers | None) -> Config:
     return replace(config, warnings=tuple(map(str, top.reader.warnings)))
 
 
-def _heartbeats(table: "Table", shards: Collection[Shard], timings: Collection[ShardTiming]) -> Heartbeats:
+def _heartbeats(table: Table, shards: Collection[Shard], timings: Collection[ShardTiming]) -> Heartbeats:
     default = Heartbeats()
     with_own_period = {timing.shard for timing in timings if timing.period_s}
     usual_s = [shard.default_period_s for shard in shards if shard.name not in with_own_period]
@@ -280,7 +280,7 @@ def _with_time_for_dns(shard: Shard) -> Shard:
     return replace(shard, session_down_s=DNS_SESSION_DOWN_S) if needs_default else shard
 
 
-def _detection(table: "Table") -> Detection:
+def _detection(table: Table) -> Detection:
     default = Detection()
     detection = Detection(
         tolerated_loss=table.share("tolerated_loss", default.tolerated_loss, TOLERATED_MIN, TOLERATED_MAX),
@@ -295,7 +295,7 @@ def _detection(table: "Table") -> Detection:
     return detection
 
 
-def _traces(table: "Table") -> Traces:
+def _traces(table: Table) -> Traces:
     default = Traces()
     endpoint, protocol = _otlp(table, "TRACES")
     view = table.text("view", default.view, may_be_empty=True)
@@ -310,7 +310,7 @@ def _traces(table: "Table") -> Traces:
     return traces
 
 
-def _otlp(table: "Table", signal: str) -> tuple[str | None, str]:
+def _otlp(table: Table, signal: str) -> tuple[str | None, str]:
     # Returns the address and the protocol of the collector. The file has priority over the standard
     # environment variables of OpenTelemetry. If only these give an address, the result is an empty string:
     # the exporter then reads all of them itself. The address is None if there is no collector.
@@ -331,7 +331,7 @@ def _otlp(table: "Table", signal: str) -> tuple[str | None, str]:
     return endpoint, protocol
 
 
-def _metrics(table: "Table") -> Metrics:
+def _metrics(table: Table) -> Metrics:
     default = Metrics()
     listen = table.text("listen", default.listen) if table.has("listen") else default.listen
     port_fallback = table.flag("port_fallback", default.port_fallback)
@@ -352,7 +352,7 @@ def _metrics(table: "Table") -> Metrics:
     return metrics
 
 
-def _retention(table: "Table") -> Retention:
+def _retention(table: Table) -> Retention:
     default = Retention()
     keep_s = table.time_to_keep("keep", default.keep_s, JOURNAL_MONTHS_MAX)
     retention = Retention(keep_s, table.size("size_max", default.bytes_max))
@@ -362,7 +362,7 @@ def _retention(table: "Table") -> Retention:
     return retention
 
 
-def _agent(table: "Table") -> OwnHealth:
+def _agent(table: Table) -> OwnHealth:
     default = OwnHealth()
     targets = tuple(map(clean_url, table.texts("control", default.control)))
     for target in targets:
@@ -378,7 +378,7 @@ def _agent(table: "Table") -> OwnHealth:
     return agent
 
 
-def _region(table: "Table") -> Region:
+def _region(table: Table) -> Region:
     watches = table.names("watches")
     instances = table.names("instances") if table.has("instances") else ()
     if not all(map(NAME.fullmatch, instances)):
@@ -387,7 +387,7 @@ def _region(table: "Table") -> Region:
     return Region(table.key, watches, instances)
 
 
-def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
+def _shard(table: Table, probes: Probes, regions: Sequence[Region]) -> Shard:
     if table.has("url") and table.has("nodes"):
         table.problem("url", "beside `nodes`, write the address of the load balancer as `public_url`")
         table.known.add("nodes")
@@ -457,7 +457,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
     return shard
 
 
-def _keep_heartbeats_s(table: "Table", driver: Capabilities) -> float | None:
+def _keep_heartbeats_s(table: Table, driver: Capabilities) -> float | None:
     key = "keep_heartbeats"
     table.note(key, "a duration, or false", None, {"type": ["string", "boolean"]})
     if not table.has(key):
@@ -468,7 +468,7 @@ def _keep_heartbeats_s(table: "Table", driver: Capabilities) -> float | None:
     return table.time_to_keep(key, None)
 
 
-def _check_removal(table: "Table", shard: Shard) -> None:
+def _check_removal(table: Table, shard: Shard) -> None:
     driver = shard.driver
     if shard.keep_heartbeats_s and not driver.removes_heartbeats:
         remedy = f". To have them deleted: {driver.clean_up}" if driver.clean_up else ""
@@ -478,13 +478,13 @@ def _check_removal(table: "Table", shard: Shard) -> None:
         table.problem("keep_heartbeats", problem)
 
 
-def _option(table: "Table", option: Option) -> str:
+def _option(table: Table, option: Option) -> str:
     if option.choices:
         return table.choice(option.name, option.choices, option.default)
     return table.text(option.name, option.default)
 
 
-def _token_command(table: "Table") -> tuple[str, ...]:
+def _token_command(table: Table) -> tuple[str, ...]:
     command = table.texts("token_command", (), "a list of texts: a program and its arguments")
     if table.values.get("token_command") == []:
         table.problem("token_command", "is empty")
@@ -498,12 +498,12 @@ def _token_command(table: "Table") -> tuple[str, ...]:
     return command
 
 
-def _address(table: "Table", key: str, driver: Capabilities) -> str:
+def _address(table: Table, key: str, driver: Capabilities) -> str:
     read = table.exact_url if driver.opens_pages else table.base_url
     return read(key, driver.schemes)
 
 
-def _front_door(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
+def _front_door(table: Table, driver: Capabilities) -> tuple[Entry, ...]:
     # Each connection reaches a random node, whose name the session reports. With enough canaries every node
     # gets one.
     url, count = (
@@ -513,13 +513,13 @@ def _front_door(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     return tuple(Entry(f"{table.key}-door-{number}", url, {}) for number in range(1, count + 1))
 
 
-def _way_in(table: "Table", driver: Capabilities) -> Entry | None:
+def _way_in(table: Table, driver: Capabilities) -> Entry | None:
     if not table.has("public_url"):
         return None
     return Entry(f"{table.key}-way-in", _address(table, "public_url", driver), {})
 
 
-def _check_way_in(table: "Table", shard: Shard) -> None:
+def _check_way_in(table: Table, shard: Shard) -> None:
     if table.has("url") and not shard.lists_nodes:
         problem = (
             "is for a shard with `nodes`, `address_per_node` or `kubernetes_service`; "
@@ -530,7 +530,7 @@ def _check_way_in(table: "Table", shard: Shard) -> None:
         table.problem("public_url", "each of these nodes has its own users and address; remove this key")
 
 
-def _address_per_node(table: "Table") -> bool | str:
+def _address_per_node(table: Table) -> bool | str:
     key = "address_per_node"
     table.note(key, "true, false or a host name", False, {"type": ["boolean", "string"]})
     value = table.values.get(key)
@@ -548,7 +548,7 @@ def _address_per_node(table: "Table") -> bool | str:
     return value
 
 
-def _kubernetes_service(table: "Table") -> str:
+def _kubernetes_service(table: Table) -> str:
     key = "kubernetes_service"
     service = table.text(key, "", "`NAMESPACE/SERVICE` or `SERVICE`")
     label = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
@@ -559,7 +559,7 @@ def _kubernetes_service(table: "Table") -> str:
     return service
 
 
-def _check_nodes(table: "Table", shard: Shard) -> None:
+def _check_nodes(table: Table, shard: Shard) -> None:
     if shard.address_per_node:
         _check_name_of_nodes(table, shard)
     if shard.way_in:
@@ -568,7 +568,7 @@ def _check_nodes(table: "Table", shard: Shard) -> None:
         _check_min_nodes(table, shard)
 
 
-def _check_name_of_nodes(table: "Table", shard: Shard) -> None:
+def _check_name_of_nodes(table: Table, shard: Shard) -> None:
     key = "kubernetes_service" if shard.kubernetes_service else "address_per_node"
     if not table.has("url"):
         table.problem(key, "needs `url` with the name of the nodes, in place of `nodes`")
@@ -578,14 +578,14 @@ def _check_name_of_nodes(table: "Table", shard: Shard) -> None:
         table.problem(key, f"needs a host name in `url`, and {address} is an address")
 
 
-def _check_min_nodes(table: "Table", shard: Shard) -> None:
+def _check_min_nodes(table: Table, shard: Shard) -> None:
     if not table.has("url") or shard.address_per_node:
         table.problem("min_nodes", "is for a load balancer, and this shard lists its nodes; remove this key")
     elif shard.min_nodes > 1 and len(shard.entries) == 1:
         table.problem("min_nodes", "one test client cannot test delivery between nodes; raise `canaries`")
 
 
-def _nodes(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
+def _nodes(table: Table, driver: Capabilities) -> tuple[Entry, ...]:
     nodes = table.section("nodes", required=True)
     entries = []
     for name in nodes:
@@ -611,7 +611,7 @@ def _nodes(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     return tuple(entries)
 
 
-def _check_references(top: "Table", config: Config) -> None:
+def _check_references(top: Table, config: Config) -> None:
     shards = {shard.name for shard in config.shards}
     regions = {region.name for region in config.regions}
     for region in config.regions:
@@ -654,7 +654,7 @@ def _check_references(top: "Table", config: Config) -> None:
     _check_names(top, config)
 
 
-def _check_latency_limits(top: "Table", config: Config) -> None:
+def _check_latency_limits(top: Table, config: Config) -> None:
     deadline_s = min((config.heartbeat.of(shard.name).deadline_s for shard in config.shards), default=inf)
     limits_s = {
         "detection.tolerated_latency": config.detection.tolerated_latency_s,
@@ -666,7 +666,7 @@ def _check_latency_limits(top: "Table", config: Config) -> None:
             top.warn(key, f"{problem}; lower it, or raise `deadline`")
 
 
-def _check_keeping(top: "Table", config: Config) -> None:
+def _check_keeping(top: Table, config: Config) -> None:
     for shard in config.shards:
         timing = config.heartbeat.of(shard.name)
         least_s = KEEP_LOOKUPS_MIN * (timing.period_s + timing.deadline_s + timing.audit_window_s)
@@ -675,7 +675,7 @@ def _check_keeping(top: "Table", config: Config) -> None:
             top.problem(f"shards.{shard.name}.keep_heartbeats", problem)
 
 
-def _check_names(top: "Table", config: Config) -> None:
+def _check_names(top: Table, config: Config) -> None:
     seen: dict[str, str] = {}
     for shard in config.shards:
         for entry in shard.all_entries:

@@ -2,14 +2,11 @@
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime, time
-from typing import TypeVar
 
 from canary.config.forms import TEXT_OR_TEXTS
 from canary.config.records import WEEKDAYS, RecurringMaintenance
 from canary.config.table import Table, suggestion
 from canary.config.times import begins, time_of_day, time_zone, weekdays
-
-T = TypeVar("T")
 
 WEEK_S = 7 * 86400.0
 
@@ -107,7 +104,7 @@ def recurring_maintenance(table: Table, shards: Collection[str]) -> RecurringMai
     )
 
 
-def _converted(table: Table, key: str, texts: Iterable[str], convert: Callable[[str], T]) -> list[T]:
+def _converted[T](table: Table, key: str, texts: Iterable[str], convert: Callable[[str], T]) -> list[T]:
     # An empty text has been reported already.
     values = []
     for text in filter(None, texts):

@@ -57,10 +57,10 @@ class Secret:
     def __hash__(self) -> int:
         return hash(Secret)  # the value can change
 
-    def __copy__(self) -> "Secret":
+    def __copy__(self) -> Secret:
         return self
 
-    def __deepcopy__(self, memo: object) -> "Secret":
+    def __deepcopy__(self, memo: object) -> Secret:
         return self
 
     def __reduce__(self) -> NoReturn:
@@ -124,7 +124,7 @@ class Heartbeats:
     leaves a healthy node this long after it has left the list: by default after `renew`, and at most 3
     minutes."""
 
-    def of(self, shard: str) -> "Heartbeats":
+    def of(self, shard: str) -> Heartbeats:
         """Return the settings that apply to one shard."""
         own = next((timing for timing in self.shard_timings if timing.shard == shard), None)
         if own is None:
@@ -136,7 +136,7 @@ class Heartbeats:
             renew_s=max(self.renew_s, RENEW_PERIODS_MIN * own.period_s),
         )
 
-    def slowest(self, shards: Iterable[str]) -> "Heartbeats":
+    def slowest(self, shards: Iterable[str]) -> Heartbeats:
         """Return the settings with the longest period, deadline and `renew` among these shards."""
         if not self.shard_timings:
             return self
@@ -419,14 +419,14 @@ class Shard:
         """The channels of the heartbeats."""
         return self.channel, *(f"{self.channel}-{number}" for number in range(2, self.channel_count + 1))
 
-    def of_instance(self, instance: str) -> "Shard":
+    def of_instance(self, instance: str) -> Shard:
         """Return the settings for the further agent `instance` of a region.
 
         It has other users and channels than the first agent, whose `instance` is empty.
         """
         return self.with_suffix(f"-agent-{instance}") if instance else self
 
-    def with_suffix(self, suffix: str) -> "Shard":
+    def with_suffix(self, suffix: str) -> Shard:
         """Return the same settings with other users and channels: `suffix` is appended to their names."""
         entries = tuple(replace(entry, name=f"{entry.name}{suffix}") for entry in self.entries)
         way_in = self.way_in and replace(self.way_in, name=f"{self.way_in.name}{suffix}")

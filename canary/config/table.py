@@ -90,7 +90,7 @@ class Reader:
     warnings: list[Problem] = field(default_factory=list)
     """Values that are valid, and probably not what the operator meant."""
 
-    def table(self, values: dict[str, Any], path: str) -> "Table":
+    def table(self, values: dict[str, Any], path: str) -> Table:
         return Table(self, values, path)
 
     def report(self, path: str, text: str) -> None:
@@ -198,11 +198,11 @@ class Table:
         for key in sorted(self.values.keys() - self.known):
             self.problem(key, f"unknown key{suggestion(key, self.known)}")
 
-    def section(self, key: str, required: bool = False) -> "Table":
+    def section(self, key: str, required: bool = False) -> Table:
         value = self._take(key, dict, "a table", {} if not required or self.has(key) else None)
         return self.reader.table(value or {}, self._path_of(key))
 
-    def tables(self, key: str, required: bool = True) -> list["Table"]:
+    def tables(self, key: str, required: bool = True) -> list[Table]:
         """Return all TOML tables below `key`: for `regions`, such as `[regions.us]` and `[regions.eu]`.
 
         If there is none, the method returns an empty list and, with `required`, adds an error to

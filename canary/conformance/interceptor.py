@@ -161,7 +161,7 @@ class InterceptingNetwork:
             return words
         try:
             left = spoil(words)
-        except (ConnectionCut, DataWithheld):
+        except ConnectionCut, DataWithheld:
             self.spoilt.set()
             raise
         if left != words:
@@ -252,7 +252,7 @@ class _InterceptedStream(trio.abc.HalfCloseableStream):
         del self._unread[:max_bytes]
         return taken
 
-    def _receive(self, piece: "_Piece") -> None:
+    def _receive(self, piece: _Piece) -> None:
         try:
             left = self._interceptor.heard(piece.data, self._spoil, piece.is_chat_data)
             self._unread += piece.encode(left)

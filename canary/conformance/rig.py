@@ -14,7 +14,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from traceback import walk_tb
-from typing import TypeVar
 
 import trio
 from msgspec import structs
@@ -78,7 +77,6 @@ SINCE_S = 5.0
 ROUNDS = 5
 """How often a check repeats its step."""
 
-T = TypeVar("T")
 OpenDriver = Callable[[Shard, str, float, Network], AbstractAsyncContextManager[Driver]]
 """A function with the contract of `canary.drivers.plugins.Drivers.open`."""
 
@@ -267,7 +265,7 @@ class Rig:
         """The capabilities that the driver under test declares."""
         return self.shard.driver
 
-    def with_channel(self, channel: str) -> "Rig":
+    def with_channel(self, channel: str) -> Rig:
         """Return a rig with the same users and rate limits, whose heartbeats use another channel."""
         other = copy(self)
         other.shard, other.epoch = replace(self.shard, channel=channel), f"{self.epoch}0"
@@ -410,7 +408,7 @@ class Rig:
         return AcceptedHeartbeat(heartbeat, began_at, trio.current_time(), accepted)
 
 
-async def result_or_error(
+async def result_or_error[T](
     call: Callable[[], Awaitable[T]], *errors: type[DriverError], within_s: float
 ) -> T | DriverError:
     """Return the result of `call`, or its exception if that is one of `errors`.

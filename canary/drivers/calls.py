@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 import httpx
@@ -79,8 +79,6 @@ JUNK = (ValueError, RecursionError)
 """What `msgspec` raises for bytes of an unexpected form: its own errors are ValueErrors."""
 NOT_PERMITTED = (401, 403, 404, 405, 501)
 """The HTTP statuses of a call that a server forbids or does not offer."""
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -300,7 +298,7 @@ class Calls:
                 finally:
                     if stream_to is None:
                         await stream.aclose()
-        except (httpx.RequestError, trio.TooSlowError, Redirected, Challenged):
+        except httpx.RequestError, trio.TooSlowError, Redirected, Challenged:
             raise
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer
             raise httpx.RemoteProtocolError(f"its answer is invalid: {error_text(error)}") from error
@@ -374,7 +372,7 @@ class _ReadResponse(httpx.Response):
         return self._body
 
 
-def decode_acknowledgement(
+def decode_acknowledgement[T](
     response: httpx.Response, kind: type[T], chat: str, problem: Callable[[httpx.Response], str]
 ) -> T:
     """Return the JSON body of the answer to a heartbeat, decoded as `kind`, if the chat accepted it.
@@ -409,7 +407,7 @@ def refused_lookup(status: int, reason: str, remedy: str) -> LookFailed:
     return LookFailed(reason, code=http_code(status))
 
 
-def decode_found(response: httpx.Response, kind: type[T], chat: str) -> T:
+def decode_found[T](response: httpx.Response, kind: type[T], chat: str) -> T:
     """Return the JSON body of the answer to a lookup, decoded as `kind`.
 
     Raises LookFailed, which names `chat`, otherwise.

@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from math import ceil
-from typing import TypeVar
 
 import trio
 
@@ -13,8 +12,6 @@ from canary.events import Heartbeat
 IN_A_ROW = 3
 """So many channels are asked one after the other before a further task is worth its load on the chat."""
 TASKS_MAX = 8
-
-T = TypeVar("T")
 
 
 def channel_of(heartbeat: Heartbeat, shard: Shard) -> str:
@@ -33,7 +30,7 @@ def by_channel(heartbeats: Sequence[Heartbeat], shard: Shard) -> Iterator[tuple[
             yield channel, in_channel
 
 
-async def ask_each(channels: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> list[T]:
+async def ask_each[T](channels: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> list[T]:
     """Return what `ask` returns for each channel.
 
     Of many channels several are asked at a time. The first error ends all, and is raised.

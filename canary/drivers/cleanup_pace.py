@@ -50,7 +50,7 @@ class CleanupPace:
             yield
 
     @asynccontextmanager
-    async def deleting(self, size: "StepSize | None" = None) -> AsyncIterator[None]:
+    async def deleting(self, size: StepSize | None = None) -> AsyncIterator[None]:
         """Wait for the turn of the deletion in the block, and adapt `size` to the time that it takes."""
         await self.wait()
         began_at = trio.current_time()

@@ -50,7 +50,7 @@ class _IdentifiedDriver:
     def __init__(self, driver: Driver, shard: Shard) -> None:
         self._driver, self._shard = driver, shard
         self._accounts: dict[CanaryName, _Account] = {}
-        # `isinstance` with a protocol ignores `__getattr__` from Python 3.12 on.
+        # `isinstance` with a protocol ignores `__getattr__`.
         for name in dir(type(driver)):
             if not name.startswith("_") and callable(getattr(type(driver), name)):
                 method = getattr(driver, name)

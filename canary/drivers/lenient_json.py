@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from math import isinf
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 import msgspec
 
@@ -28,19 +28,18 @@ STRING_OR_NUMBER = re.compile(STRING + rb"|(?P<number>-?\d++(?:\.\d++)?(?:[eE][+
 STRING_OR_BRACKETS = re.compile(STRING + rb"|(?P<opening>[\[{]+)|(?P<closing>[\]}]+)")
 
 Data = bytes | msgspec.Raw
-T = TypeVar("T")
 
 
 @overload
 def read_json(data: Data) -> Any: ...
 @overload
-def read_json(data: Data, kind: type[T]) -> T: ...
+def read_json[T](data: Data, kind: type[T]) -> T: ...
 def read_json(data: Data, kind: Any = Any) -> Any:
     """Decode a document. Raises ValueError if it is not JSON, or not of the type `kind`."""
     return read_with(msgspec.json.decode if kind is Any else partial(msgspec.json.decode, type=kind), data)
 
 
-def read_with(decode: Callable[[Data], T], data: Data) -> T:
+def read_with[T](decode: Callable[[Data], T], data: Data) -> T:
     """Do as `read_json`, with a method of a `msgspec.json.Decoder`."""
     try:
         return decode(data)
@@ -50,7 +49,7 @@ def read_with(decode: Callable[[Data], T], data: Data) -> T:
     data = HALF_OR_ESCAPE.sub(_whole_character, bytes(data).decode("utf-8-sig", "replace").encode())
     try:
         return decode(data)
-    except (msgspec.ValidationError, RecursionError):
+    except msgspec.ValidationError, RecursionError:
         return decode(_within_limits(data))
 
 

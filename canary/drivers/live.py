@@ -8,7 +8,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from math import floor, inf
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import trio
 from trio.lowlevel import ParkingLot, RunVar
@@ -42,7 +42,6 @@ SHARING_MAX = 50
 More of them would keep the agent busy for too long.
 """
 
-T = TypeVar("T")
 
 _PHASE = RunVar[tuple[float, int]]("phase of checks", default=(0.0, SHARING_MAX))
 """The latest phase, and the number of sessions that have taken it."""
@@ -232,7 +231,7 @@ class LiveSession(ABC):
             del self._receipts[:-RECEIPTS_MAX]
             self._news.unpark_all()
 
-    async def _wait(self, find: Callable[[], T | None]) -> T:
+    async def _wait[T](self, find: Callable[[], T | None]) -> T:
         """Call `find` now and each time that data arrives, until its result is not None. Return this result.
 
         Raises SessionEnded if the session ends first.
@@ -260,13 +259,13 @@ class LiveSession(ABC):
     def receipts(self) -> AsyncIterator[Receipt]:
         return self
 
-    def __aiter__(self) -> "LiveSession":
+    def __aiter__(self) -> LiveSession:
         return self
 
     async def __anext__(self) -> Receipt:
         return await self._take_next(self._receipts)
 
-    async def _take_next(self, items: list[T]) -> T:
+    async def _take_next[T](self, items: list[T]) -> T:
         # Checks the connection while the list is empty.
         while True:
             with trio.move_on_at(self._check_at):

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from math import inf
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -24,18 +24,15 @@ class _LookupSession(Protocol):
     def is_open(self) -> bool: ...
 
 
-S = TypeVar("S", bound=_LookupSession)
-
-
 @dataclass(frozen=True, slots=True)
-class _KeptSession(Generic[S]):
+class _KeptSession[S: _LookupSession]:
     key: Hashable
     session: S
     closing: AsyncExitStack
     until_at: float
 
 
-class LookupSessions(Generic[S]):
+class LookupSessions[S: _LookupSession]:
     """The sessions of one shard."""
 
     def __init__(self) -> None:

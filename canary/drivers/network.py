@@ -131,7 +131,7 @@ class Sockets:
         """The meter of each shard that `for_shard` has got, if its path can be measured."""
         self._path: PathMeter | None = None
 
-    def for_shard(self, shard: Shard) -> "Sockets":
+    def for_shard(self, shard: Shard) -> Sockets:
         """Return the network to one shard, with its proxy, HTTP headers and TLS files.
 
         Raises TlsFileError if a TLS file cannot be used, and ProxyError if the proxy cannot be used.

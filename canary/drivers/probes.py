@@ -65,7 +65,7 @@ class Notice(Enum):
     _value_: str
     noun: str
 
-    def __new__(cls, value: str, noun: str) -> "Notice":
+    def __new__(cls, value: str, noun: str) -> Notice:
         notice = object.__new__(cls)
         notice._value_, notice.noun = value, noun
         return notice

@@ -3,7 +3,7 @@
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from canary.drivers.probes import Signal
 from canary.events import Canary, CanaryName
@@ -42,10 +42,7 @@ class _Session(Protocol):
     def is_open(self) -> bool: ...
 
 
-S = TypeVar("S", bound=_Session)
-
-
-class OpenSessions(Generic[S]):
+class OpenSessions[S: _Session]:
     """The sessions that `attach_probe` has opened, for the actions that need one."""
 
     def __init__(self) -> None:

@@ -6,15 +6,12 @@ miss that. The judge cannot wait so long, so a session reports its silence to th
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import TypeVar
 
 import trio
 
 from canary.drivers import SessionEnded
 from canary.drivers.codes import TIMEOUT
 from canary.errors import innermost_errors
-
-T = TypeVar("T")
 
 PATIENCE_S = 20.0
 """A silent session ends after this time if the limit of the chat's client is not known, or if it has none."""
@@ -45,7 +42,7 @@ async def report_silence(silence: SessionSilent | None) -> None:
     await ON_SILENCE.get()(silence)
 
 
-async def answer_or_silence(poll: Callable[[], Awaitable[T]], within_s: float) -> T:
+async def answer_or_silence[T](poll: Callable[[], Awaitable[T]], within_s: float) -> T:
     """Return the result of a long poll. While it takes more than `within_s`, report a silence."""
     silence = None
 

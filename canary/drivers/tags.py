@@ -182,6 +182,6 @@ def tagged_strings(document: Any) -> Iterator[str]:
                 try:
                     unread.append((read_json(value.encode()), level + 1))
                     continue
-                except (ValueError, RecursionError):
+                except ValueError, RecursionError:
                     pass
             yield value

@@ -58,7 +58,7 @@ def sign_token(claims: Mapping[str, Any], secret: Secret) -> str:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", UserWarning)  # a short secret: the chat's operator has chosen it
         try:
-            return jwt.encode(dict(claims), secret.reveal(), algorithm="HS256")
+            return jwt.encode(dict(claims), jwt.Key.load(secret.reveal(), "HS256"))
         except jwt.InvalidKeyError as error:
             raise InvalidRequest(f"the secret of this shard cannot sign tokens: {error}") from error
 
@@ -153,7 +153,7 @@ class IssuedTokens:
         try:
             claims = jwt.decode(token, options={"verify_signature": False})
             expiry = float(claims.get("exp", inf))
-        except (jwt.InvalidTokenError, TypeError, ValueError):
+        except jwt.InvalidTokenError, TypeError, ValueError:
             raise self._error(name, "its output is not a JSON Web Token") from None
         if claims.get(claim) != name:
             raise self._error(name, f"the claim `{claim}` of its token is not this user")

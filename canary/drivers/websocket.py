@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from math import inf
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 import httpx
 import trio
@@ -134,7 +134,6 @@ DEFLATE = _Deflate(compress_settings={"memLevel": 1})
 """Makes the offer of browsers: `permessage-deflate; client_max_window_bits`. `memLevel` saves memory."""
 
 OnMessage = Callable[[bytes, Arrival], None]
-Message = TypeVar("Message", covariant=True)
 Refusal = Callable[[int, bytes], AttachError]
 """Converts a rejected handshake, given as HTTP status and body, to the error that it means in this
 protocol.
@@ -152,7 +151,7 @@ async def open_websocket(
     headers: Mapping[str, str] | None = None,
     text_only: bool = False,
     compresses: bool = False,
-) -> AsyncIterator["DatedConnection"]:
+) -> AsyncIterator[DatedConnection]:
     """Connect a websocket to a chat for the length of an `async with` block, and yield the open connection.
 
     Args:
@@ -196,7 +195,7 @@ async def open_websocket(
 
 
 async def _handshake(
-    websocket: "DatedConnection",
+    websocket: DatedConnection,
     measured: MeasuredStream,
     network: Network,
     url: str,
@@ -502,7 +501,7 @@ class DatedConnection:
         self._tasks.cancel()
 
 
-class Datable(Protocol[Message]):
+class Datable[Message](Protocol):
     """Interface of a connection whose method `receive` returns each message with its arrival time."""
 
     @property

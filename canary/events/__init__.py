@@ -101,7 +101,6 @@ from canary.events.heartbeats import (
     trace_url,
 )
 from canary.events.incidents import (
-    AnyRecord,
     FailureRecord,
     FunctionPart,
     Incident,
@@ -182,7 +181,6 @@ __all__ = [
     "AddressPath",
     "Alarm",
     "Alive",
-    "AnyRecord",
     "Aspect",
     "Attached",
     "Attempted",

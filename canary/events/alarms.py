@@ -89,7 +89,7 @@ class Rate(Struct, frozen=True, gc=False):
         return self.missed / self.total if self.total else 0.0
 
     @staticmethod
-    def sum_of(rates: Iterable["Rate"]) -> "Rate":
+    def sum_of(rates: Iterable[Rate]) -> Rate:
         listed = list(rates)
         return Rate(sum(rate.missed for rate in listed), sum(rate.total for rate in listed))
 
@@ -178,7 +178,7 @@ class Scope(Struct, frozen=True, gc=False):
         """The builds that the rules name, each once."""
         return list(dict.fromkeys(build for rule in self.rules for build in rule.builds))
 
-    def only(self, is_kept: Callable[[Rule], object]) -> "Scope":
+    def only(self, is_kept: Callable[[Rule], object]) -> Scope:
         return replace(self, rules=tuple(filter(is_kept, self.rules)))
 
 
@@ -204,7 +204,7 @@ class Outage(Struct, frozen=True, gc=False):
     """True if their sessions are still open and get no answers, so that no new one has been tried."""
 
     @staticmethod
-    def extent_of(outages: Sequence["Outage"]) -> tuple[int, int]:
+    def extent_of(outages: Sequence[Outage]) -> tuple[int, int]:
         """Return the numbers of shards and of nodes that are down, to compare which outages are worse."""
         return sum(one.is_total for one in outages), sum(len(one.down) for one in outages)
 

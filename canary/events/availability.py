@@ -21,7 +21,7 @@ class Availability(Struct, frozen=True, gc=False):
     unwatched: float = 0.0
     """Not known, because canary itself was at fault."""
 
-    def __add__(self, other: "Availability") -> "Availability":
+    def __add__(self, other: Availability) -> Availability:
         return Availability(
             self.arrived + other.arrived,
             self.failed + other.failed,

@@ -228,7 +228,7 @@ class Detached(Struct, frozen=True, gc=False):
     heartbeats that were sent in that time must still arrive."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
-    attempt: "Tried | None" = None
+    attempt: Tried | None = None
     """The attempt to connect that has failed. None if a session has ended."""
 
     def excuses(self, sent_at: float) -> bool:

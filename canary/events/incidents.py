@@ -4,7 +4,7 @@ A judge reports a `FailureRecord`. The judge groups those with one cause into an
 and sent to people. If it has grouped several, the incident lists each as a `FunctionPart`.
 """
 
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -166,7 +166,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     exported."""
     compared: tuple[HeartbeatId, ...] = ()
     """A failed heartbeat and a healthy one of the same sender, whose traces are both exported. Or empty."""
-    by_shard: tuple["FailureRecord", ...] = ()
+    by_shard: tuple[FailureRecord, ...] = ()
     """The failures of each shard, judged as if it were alone. Empty unless a destination has `shards`."""
     may_be_older: bool = False
     """True if it may have begun before its onset: its nodes were not tested then, or the agent stalled."""
@@ -192,7 +192,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """With `users`: the nodes whose test client's account has worked in a second session since the onset."""
 
     @classmethod
-    def of(cls, failure: "FailureRecord") -> Self:
+    def of(cls, failure: FailureRecord) -> Self:
         """Return `failure` as this type. The fields that a subclass adds have their defaults."""
         fields: dict[str, Any] = {name: getattr(failure, name) for name in FailureRecord.__struct_fields__}
         fields["by_shard"] = tuple(map(cls.of, failure.by_shard))
@@ -304,9 +304,6 @@ class FailureRecord(Struct, frozen=True, gc=False):
         )
 
 
-AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
-
-
 class FunctionPart(FailureRecord, frozen=True, gc=False):
     """The failure of one chat function, such as editing, within an incident that affects several functions.
 
@@ -329,7 +326,7 @@ class Incident(FailureRecord, frozen=True, gc=False):
     parts: tuple[FunctionPart, ...] = ()
     """The record of each function, the leading one first, also of those that have ended. Empty if it has only
     one, so read `by_function` instead."""
-    by_shard: tuple["Incident", ...] = ()
+    by_shard: tuple[Incident, ...] = ()
     """The incidents that each shard would have if it were alone. Empty unless a destination has `shards`."""
     traced_as: str = ""
     """The `canary.incident` of its traces in `trace_region`."""
@@ -367,7 +364,7 @@ class Incident(FailureRecord, frozen=True, gc=False):
         """
         return self.paged_wall or (None if self.maintenance else self.opened_wall)
 
-    def only(self, part: FailureRecord) -> "Incident":
+    def only(self, part: FailureRecord) -> Incident:
         """Return an incident of just one record of `by_function`, to describe that function alone."""
         return Incident.of(part) if self.parts else self
 

@@ -198,6 +198,6 @@ class NodeRollout(Struct, frozen=True, gc=False):
         """Return True if it is suspect, and a test that has failed at this time may have met its nodes."""
         return self.is_suspect and (self.undone_wall is None or failed_wall <= self.undone_wall + ROLLBACK_S)
 
-    def shifted(self, step_s: float) -> "NodeRollout":
+    def shifted(self, step_s: float) -> NodeRollout:
         changes = tuple(replace(change, wall=change.wall + step_s) for change in self.changes)
         return replace(self, changes=changes, undone_wall=self.undone_wall and self.undone_wall + step_s)

@@ -120,7 +120,7 @@ class ResultRow(Struct, frozen=True, gc=False):
         """Return how far `share` would usually be from this one by chance."""
         return 0.0 if self.is_exact else sqrt(true_share * (1 - true_share) / max(self.tests, 1))
 
-    def shifted(self, step_s: float) -> "ResultRow":
+    def shifted(self, step_s: float) -> ResultRow:
         return replace(self, from_wall=self.from_wall + step_s, until_wall=self.until_wall + step_s)
 
 
@@ -159,7 +159,7 @@ class ShardResults(Struct, frozen=True, gc=False):
     untested_nodes: tuple[str, ...] = ()
     """The nodes that have their own addresses, and on which no test client has a session."""
 
-    def shifted(self, step_s: float) -> "ShardResults":
+    def shifted(self, step_s: float) -> ShardResults:
         """Return a copy in which all times are `step_s` later."""
         return replace(
             self,

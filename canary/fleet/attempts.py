@@ -57,7 +57,7 @@ class Attempts:
         self._traced: dict[str, list[Attempted]] = {}
         """The latest failures with a trace, by shard."""
 
-    def begin(self, operation: Operation, canary: Canary, traceparent: str = "") -> "Attempt":
+    def begin(self, operation: Operation, canary: Canary, traceparent: str = "") -> Attempt:
         """Return the `with` block of an attempt.
 
         With a `traceparent`, the server's spans join that span and not the attempt.

@@ -91,7 +91,7 @@ TakeResult = Callable[[Tried], None]
 class Placer(Protocol):
     """Decides about the sessions of a canary; see `canary.fleet.placement`."""
 
-    def keeps(self, client: "Client") -> bool:
+    def keeps(self, client: Client) -> bool:
         """Return True if the present session must not be replaced."""
         ...
 
@@ -99,15 +99,15 @@ class Placer(Protocol):
         """Return whether a further canary may open a second session now."""
         ...
 
-    def observe(self, client: "Client", fact: Fact) -> None:
+    def observe(self, client: Client, fact: Fact) -> None:
         """Take a fact of a canary, after the judge has got it. `Sent` and `Acked` are left out."""
         ...
 
-    def note_session(self, client: "Client", node: str) -> None:
+    def note_session(self, client: Client, node: str) -> None:
         """Record a session that has just opened, whether or not it will be used."""
         ...
 
-    def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
+    def accepts(self, client: Client, node: str, is_forced: bool) -> bool:
         """Return whether the canary uses a session that has just opened. If `is_forced`, it has no choice."""
         ...
 

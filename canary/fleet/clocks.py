@@ -107,7 +107,7 @@ class Clocks:
                 self._ran_or_waited_s = (int(ran_ns) + int(waited_ns)) / 1e9
             except FileNotFoundError:
                 self._ran_or_waited_s = time.thread_time()
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # no free file descriptor: keep the last value
         return self._ran_or_waited_s
 
@@ -137,7 +137,7 @@ def clock_error_s() -> float | None:
     timex = _Timex()
     try:
         state = c_library().adjtimex(ctypes.byref(timex))  # `modes` is 0, so nothing is set
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None  # not Linux
     if state < 0 or timex.status & STA_UNSYNC:
         return None

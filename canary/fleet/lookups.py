@@ -85,7 +85,7 @@ class _AuditSpan(NamedTuple):
     id: str
 
     @classmethod
-    def of(cls, heartbeat: Heartbeat, oracle: Oracle, asker: Canary) -> "_AuditSpan":
+    def of(cls, heartbeat: Heartbeat, oracle: Oracle, asker: Canary) -> _AuditSpan:
         return cls(
             heartbeat, oracle, span_id(f"{oracle.value}:{asker.name}:{trio.current_time()}", heartbeat.id)
         )

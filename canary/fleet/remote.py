@@ -90,7 +90,7 @@ class SendHistory:
         """Record that a guest sends heartbeat `seq`, for whom a load balancer may choose another node."""
         put_bounded(self._elsewhere, seq, ("", ""), EARLIER_MAX)
 
-    def note_carrier(self, seq: int, carrier: "SendHistory") -> None:
+    def note_carrier(self, seq: int, carrier: SendHistory) -> None:
         """Record that the canary with the history `carrier` sends heartbeat `seq`."""
         put_bounded(self._elsewhere, seq, (carrier._node, carrier._build), EARLIER_MAX)
         self._carried_seq = seq

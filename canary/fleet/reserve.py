@@ -49,7 +49,7 @@ class ReserveClient(Client):
     Until it serves, its failures do not count against the chat: its account may not be permitted.
     """
 
-    reserve: "Reserve"
+    reserve: Reserve
     _has_account = False
 
     @property

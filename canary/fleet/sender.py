@@ -95,7 +95,7 @@ class Throttle(Protocol):
 class Rota(Protocol):
     """Shares the heartbeats of some senders with further canaries; see `canary.fleet.reserve`."""
 
-    def next_sender(self) -> "Sender | None":
+    def next_sender(self) -> Sender | None:
         """Return the carrier of the next heartbeat, or None if each canary sends its own."""
 
 
@@ -382,7 +382,7 @@ class Sender:
             history.note_carrier(seq, carrier._history)
         await sender._begin_send(heartbeat, history, nursery)
 
-    def _take_carrier(self) -> "Sender | None":
+    def _take_carrier(self) -> Sender | None:
         """Return the carrier of the heartbeat that is due, if any, and let `rota` choose the next one."""
         if self.rota is None or self._guest is not None:
             return None

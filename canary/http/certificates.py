@@ -1,4 +1,4 @@
-"""Names the remedy for a certificate that only the stricter check of Python 3.13 and later refuses."""
+"""Names the remedy for a certificate that only Python's strict check refuses."""
 
 import ssl
 
@@ -8,10 +8,10 @@ _STRICT_NEEDS = {
     89: "the authority's certificate again with `basicConstraints=critical,CA:TRUE`",
     92: "the authority's certificate again with `keyUsage=critical,keyCertSign`",
 }
-"""By OpenSSL's `X509_V_ERR_` number. From 3.13 on, `ssl.create_default_context` sets `VERIFY_X509_STRICT`."""
+"""By OpenSSL's `X509_V_ERR_` number. `ssl.create_default_context` sets `VERIFY_X509_STRICT`."""
 
 
 def certificate_remedy(error: BaseException) -> str:
     """Return a clause to append to the text of an error, with its semicolon. Empty for any other error."""
     code = getattr(error, "verify_code", None) if isinstance(error, ssl.SSLCertVerificationError) else None
-    return f"; issue {_STRICT_NEEDS[code]}, as Python 3.13 and later require" if code in _STRICT_NEEDS else ""
+    return f"; issue {_STRICT_NEEDS[code]}, as Python requires" if code in _STRICT_NEEDS else ""

@@ -235,7 +235,7 @@ def file_id(path: Path) -> tuple[int, int] | None:
     """
     try:
         found = path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise JournalError(f"cannot open the journal {path}: {error.strerror}") from error

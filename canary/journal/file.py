@@ -107,7 +107,7 @@ class Damage(str):
     __slots__ = ()
 
     @classmethod
-    def of(cls, reason: str) -> "Damage":
+    def of(cls, reason: str) -> Damage:
         return cls(f"is damaged ({reason})")
 
 

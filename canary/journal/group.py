@@ -194,7 +194,7 @@ class _Clock:
         rows = journal.transitions_after(0, CLOCK_ALARMS_MAX, [ClockWrong])
         self._alarms = [row.event for row in rows if isinstance(row.event, ClockWrong)]
 
-    def corrected(self, incident: Incident, others: Sequence["_Clock"]) -> Incident:
+    def corrected(self, incident: Incident, others: Sequence[_Clock]) -> Incident:
         """Return an incident of this journal on the right time, by the alarms about its clock.
 
         Such an alarm comes only after `void_alarm`. Without any, the time is that of the first of `others`
@@ -204,7 +204,7 @@ class _Clock:
         ahead_s = self._ahead_s(ended_wall) if self._alarms else self._ahead_of_others_s(incident, others)
         return incident.shifted(-ahead_s) if ahead_s else incident
 
-    def _ahead_of_others_s(self, incident: Incident, others: Sequence["_Clock"]) -> float:
+    def _ahead_of_others_s(self, incident: Incident, others: Sequence[_Clock]) -> float:
         """Return how far this clock is ahead of the first without alarms that has judged the last example."""
         if not incident.examples:
             return 0.0

@@ -4,19 +4,25 @@ A figure that was not stored stays empty: readers treat it as not measured. Old 
 and the keys of alerts are handled by the modules that read them.
 """
 
-from typing import TypeVar
-
 import msgspec
 from msgspec.structs import replace
 
-from canary.events import Excuse, Incident, IncidentChanged, Occasion, Rate, RowAlarm, Rule, Scope, Skipped
-from canary.events.incidents import AnyRecord
+from canary.events import (
+    Excuse,
+    FailureRecord,
+    Incident,
+    IncidentChanged,
+    Occasion,
+    Rate,
+    RowAlarm,
+    Rule,
+    Scope,
+    Skipped,
+)
 from canary.judge.place.evident import places_of
 from canary.judge.place.incident_place import incident_place
 from canary.judge.share.leading import leading_row
 from canary.judge.share.sums import stated_rows
-
-T = TypeVar("T")
 
 EXCUSES = {"no session": Excuse.NO_SESSION, "the agent was late": Excuse.AGENT_LATE}
 OCCASIONS = {
@@ -26,7 +32,7 @@ OCCASIONS = {
 """Old records have only a `reason`. These texts stay, also if the reasons are reworded."""
 
 
-def up_to_date(event: T) -> T:
+def up_to_date[T](event: T) -> T:
     """Return a stored event with the fields that this version would have given it."""
     if isinstance(event, Skipped) and event.cause is None:
         return replace(event, cause=EXCUSES.get(event.reason))
@@ -45,7 +51,7 @@ def _incident(incident: Incident) -> Incident:
     return replace(_failure(incident), parts=tuple(map(_failure, incident.parts)))
 
 
-def _failure(failure: AnyRecord) -> AnyRecord:
+def _failure[Record: FailureRecord](failure: Record) -> Record:
     last_failure_wall = failure.last_failure_wall or failure.resolved_wall or failure.counted_wall or None
     has_only_mean = not (failure.has_stopped or failure.worst.total or failure.current.total)
     return replace(

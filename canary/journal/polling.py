@@ -4,14 +4,11 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from threading import Lock
-from typing import TypeVar
 
 import trio
 
 from canary.journal.database import JournalError
 from canary.journal.reader import Follower, follow
-
-T = TypeVar("T")
 
 
 class JournalPoller:
@@ -31,7 +28,7 @@ class JournalPoller:
         self._reading = Lock()
         self._is_closed = False
 
-    async def read(self, query: Callable[[Follower], T], otherwise: T) -> T:
+    async def read[T](self, query: Callable[[Follower], T], otherwise: T) -> T:
         """Return `query(journal)`, which is computed in a thread.
 
         Return `otherwise` if the journal cannot be read. If the caller cancels this, the thread continues
@@ -41,7 +38,7 @@ class JournalPoller:
             self._read, query, otherwise, limiter=self._thread, abandon_on_cancel=True
         )
 
-    def _read(self, query: Callable[[Follower], T], otherwise: T) -> T:
+    def _read[T](self, query: Callable[[Follower], T], otherwise: T) -> T:
         try:
             with self._reading:
                 return self._query(query, otherwise)
@@ -49,7 +46,7 @@ class JournalPoller:
             if self._is_closed:
                 self.close()
 
-    def _query(self, query: Callable[[Follower], T], otherwise: T) -> T:
+    def _query[T](self, query: Callable[[Follower], T], otherwise: T) -> T:
         try:
             if self._journal is None:
                 # The caller decides how often the file is read, so each read is from the file that is at the

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from math import inf
 from pathlib import Path
 from time import monotonic
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -41,8 +41,6 @@ from canary.journal.rows import (
     unpack_probe,
     unpacked,
 )
-
-T = TypeVar("T")
 
 REGIONS_FROM = 200
 """Heartbeats that are read to find the regions of an agent: more than its senders send in one period."""
@@ -151,7 +149,7 @@ class Follower:
             )
         )
 
-    def heartbeats_before(
+    def heartbeats_before[T](
         self, position: int, limit: int, as_type: type[T], failed: bool | None = None
     ) -> list[tuple[int, T]]:
         """Return up to `limit` results of heartbeats before `position`, newest first, each with its position.
@@ -453,7 +451,7 @@ class Follower:
         rows = f"{table} WHERE width_s = ? AND begin_wall >= ? AND begin_wall < ? ORDER BY begin_wall"
         return list(self._database.query(f"SELECT {column} FROM {rows}", values, lambda value: value))
 
-    def decoded(self, decode: Callable[[bytes], T], body: bytes) -> T:
+    def decoded[T](self, decode: Callable[[bytes], T], body: bytes) -> T:
         """Return `decode(body)` for a row of this journal.
 
         Raises JournalDamaged if the row is not as it was written.
@@ -485,7 +483,7 @@ class Follower:
             incidents.sort(key=lambda incident: incident.opened_wall <= history.now_wall + PAUSE_MAX_S)
         return incidents
 
-    def with_unwritten(self) -> "Follower":
+    def with_unwritten(self) -> Follower:
         """Return a reader whose incidents include the changes that the disk has refused."""
         return _WithUnwritten(self._database)
 
@@ -553,7 +551,7 @@ class Follower:
             if given_up:
                 count(database, f"dropped_refused_{name}", given_up)
 
-    def notes(self, prefix: str, as_type: type[T]) -> dict[str, T]:
+    def notes[T](self, prefix: str, as_type: type[T]) -> dict[str, T]:
         """Return the notes whose names begin with `prefix`, each as an object of the class `as_type`.
 
         A note is a small record, such as a planned maintenance window. The keys of the result are the names
@@ -566,7 +564,7 @@ class Follower:
                 notes[name] = decode(text)
         return notes
 
-    def note(self, name: str, as_type: type[T]) -> T | None:
+    def note[T](self, name: str, as_type: type[T]) -> T | None:
         """Return the note with this name, or None if there is none or it cannot be decoded."""
         return self.notes(name, as_type).get("")
 

@@ -309,7 +309,7 @@ def _last_position(old: sqlite3.Connection | None, new: sqlite3.Connection, tabl
     for database, query in places:
         try:
             found += [int(row[0] or 0) for row in database.execute(query)]
-        except (sqlite3.DatabaseError, ValueError, TypeError):
+        except sqlite3.DatabaseError, ValueError, TypeError:
             continue
     return max(found)
 

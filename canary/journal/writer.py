@@ -12,7 +12,6 @@ from math import inf
 from operator import attrgetter
 from pathlib import Path
 from time import monotonic
-from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -79,7 +78,6 @@ meanwhile.
 QUIET_S = 2.0
 """After so long without a record, the journal stores that its agent still runs."""
 
-T = TypeVar("T")
 
 HEARTBEATS = "heartbeats (heartbeat, shard, due_wall, failed, body)"
 """The table of heartbeats with the columns that `_heartbeat_row` returns."""
@@ -169,7 +167,7 @@ class Journal(Follower):
             self._sum_writer.reset()
             raise
 
-    def _despite_sums(self, work: Callable[[], T]) -> T:
+    def _despite_sums[T](self, work: Callable[[], T]) -> T:
         """Return the result of `work`.
 
         If the sums fail in it, repeat it without them. See `canary.journal.sums.guard`.
@@ -404,7 +402,7 @@ class Journal(Follower):
             if not failures(closed) or (closed.remote and marked.reported_wall != closed.reported_wall):
                 yield _heartbeat_row(marked)
 
-    def _on_sound_file(self, work: Callable[[], T]) -> T:
+    def _on_sound_file[T](self, work: Callable[[], T]) -> T:
         # Replaces the file before `work` if necessary, and when `work` finds damage.
         if fault := self._file.fault():
             self._replace(fault)
@@ -414,7 +412,7 @@ class Journal(Follower):
             self._replace(Damage.of(error.reason))
             return work()
 
-    def read_sound(self, read: Callable[[], T], otherwise: T) -> T:
+    def read_sound[T](self, read: Callable[[], T], otherwise: T) -> T:
         """Return the result of `read`, which reads this journal. If it finds damage, replace the file first.
 
         Returns `otherwise` if the disk refuses the new file. Opening the journal does not check the results

@@ -65,8 +65,8 @@ class Arrivals(Struct, gc=False):
     """Without the shape of the heartbeat."""
     stamps: list[Stamp | None]
     """How the time of each arrival was taken. None: it has not arrived there, and its times are not set."""
-    received_at: "array[float]"
-    settled_at: "array[float]"
+    received_at: array[float]
+    settled_at: array[float]
     """The time of the arrival, or of the shard's acknowledgement if that was observed later."""
     spans: dict[int, tuple[str, float | None]] | None = None
     """By place, `fan_out_span_id` and `fan_out_wall` of the arrivals that have them."""
@@ -74,7 +74,7 @@ class Arrivals(Struct, gc=False):
     @classmethod
     def awaited(
         cls, heartbeat: Heartbeat, began_at: float, routes: tuple[Route, ...], labels: tuple[Labels, ...]
-    ) -> "Arrivals":
+    ) -> Arrivals:
         """Return the table of a heartbeat that has not arrived anywhere."""
         times = array("d", [0.0]) * len(routes)
         return cls(heartbeat, began_at, routes, labels, [None] * len(routes), times, times[:])

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from math import inf
-from typing import Generic, NoReturn, TypeVar, TypeVarTuple
+from typing import NoReturn
 
 OnBug = Callable[[str, Exception], None]
 """Gets the name of a part and the exception that the part has raised. If it returns, the judge continues."""
@@ -10,17 +10,13 @@ OnBug = Callable[[str, Exception], None]
 RETRY_AFTER_S = 30.0
 """A part starts again this long after a bug. Without the pause, each fact would raise a lasting bug."""
 
-Part = TypeVar("Part")
-Result = TypeVar("Result")
-Arguments = TypeVarTuple("Arguments")
-
 
 def raise_bug(part: str, error: Exception) -> NoReturn:
     """Pass the exception to the caller of the judge. This is the default `OnBug`."""
     raise error
 
 
-class Guard(Generic[Part]):
+class Guard[Part]:
     """Holds the part that `make` returns.
 
     After an exception the part may be half changed, so it is discarded, and later made again. Use the
@@ -52,7 +48,9 @@ class Guard(Generic[Part]):
         for observe in self._sessions.values():
             self.call(observe)
 
-    def call(self, method: Callable[[Part, *Arguments], Result], *arguments: *Arguments) -> Result | None:
+    def call[*Arguments, Result](
+        self, method: Callable[[Part, *Arguments], Result], *arguments: *Arguments
+    ) -> Result | None:
         """Return the result of one of the part's methods, or None after a bug."""
         if self.part is None:
             return None

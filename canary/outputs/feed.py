@@ -8,19 +8,17 @@ into a queue would cost as much as the rest of the agent.
 from collections import deque
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import trio
 
 from canary.events import Event, EventHandlers, FailureHandler
 
-T = TypeVar("T")
-
 GATHERED_S = 0.05
 """Seconds for which events are collected before the reader wakes. Too short for people to notice."""
 
 
-class Feed(Generic[T]):
+class Feed[T]:
     """An unbounded queue with one reader, which gets the items with `async for` until `close` is called.
 
     A reader that only computes cannot fall behind. A reader that waits for anything else must limit what it
@@ -44,7 +42,7 @@ class Feed(Generic[T]):
         self._closed = True
         self._filled.set()
 
-    def __aiter__(self) -> "Feed[T]":
+    def __aiter__(self) -> Feed[T]:
         return self
 
     async def __anext__(self) -> T:

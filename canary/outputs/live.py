@@ -121,9 +121,9 @@ class _RouteHistory:
     sender_node: str
     receiver_node: str
     receiver_region: str
-    pair_latencies: "array[float]"
+    pair_latencies: array[float]
     """The latencies of its pair of regions."""
-    latencies: "array[float]"
+    latencies: array[float]
     """The latencies of the shard to which new ones are added."""
     latency_trend: RatioWindow
     """The trend of the shard to which new results are added."""
@@ -233,7 +233,7 @@ class LiveState:
     """The last incident that has ended although no test has shown a repair."""
     homes: dict[str, str] = field(default_factory=dict)
     """A region whose canaries send, by shard."""
-    latencies: dict[tuple[str, bool], "array[float]"] = field(default_factory=dict)
+    latencies: dict[tuple[str, bool], array[float]] = field(default_factory=dict)
     """Recent latencies in seconds, by shard and by whether sender and receiver are in the same region."""
     reach_trends: dict[str, RatioWindow] = field(default_factory=dict)
     """By shard, the deliveries of the last ten minutes that arrived in time and those that were due, in
@@ -257,7 +257,7 @@ class LiveState:
     """The latest event of each shard."""
     reached: dict[str, NodesReached] = field(default_factory=dict)
     """The latest event of each shard with one `url`."""
-    pair_latencies: dict[tuple[str, str, str], "array[float]"] = field(default_factory=dict)
+    pair_latencies: dict[tuple[str, str, str], array[float]] = field(default_factory=dict)
     """Recent latencies in seconds, by shard, sending region and receiving region."""
     sender_clocks: SenderClocks = field(default_factory=SenderClocks, compare=False)
     round_trips_s: dict[str, float | None] = field(default_factory=dict)
@@ -494,7 +494,7 @@ class LiveState:
         # Returns None if one of the routes has no track yet.
         labels, tracks = self._by_sender.get(table.heartbeat.sender, ((), []))
         if labels is not table.labels:
-            tracks = [*filter(None, map(self._track_at, table.routes, table.labels))]
+            tracks = [*filter(None, map(self._track_at, table.routes, table.labels, strict=True))]
             if len(tracks) < len(table.routes):
                 return None
             self._by_sender[table.heartbeat.sender] = table.labels, tracks

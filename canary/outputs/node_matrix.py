@@ -9,7 +9,7 @@ import sys
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from math import ceil
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from canary.events import UNKNOWN, RowState
 from canary.outputs.cell_reading import BEST_FIRST, CellReading
@@ -41,10 +41,7 @@ class MatrixCell(Protocol):
     def reading(self) -> CellReading: ...
 
 
-C = TypeVar("C", bound=MatrixCell)
-
-
-class MatrixRow(NamedTuple, Generic[C]):
+class MatrixRow[C: MatrixCell](NamedTuple):
     """The node that accepted, and a cell for each node that delivered.
 
     A cell is None if no heartbeat went between the two.
@@ -55,7 +52,7 @@ class MatrixRow(NamedTuple, Generic[C]):
     cells: list[C | None]
 
 
-class Matrix(NamedTuple, Generic[C]):
+class Matrix[C: MatrixCell](NamedTuple):
     """The deliveries of one shard, by the accepting and the delivering node."""
 
     shard: str
@@ -75,14 +72,14 @@ class Matrix(NamedTuple, Generic[C]):
         return self.short_nodes.get(row.node, row.node), self.short_builds.get(row.build, row.build)
 
 
-def delivery_matrix(
+def delivery_matrix[C: MatrixCell](
     shard: str, cells: Sequence[C], rows_max: int = NO_LIMIT, columns_max: int = NO_LIMIT
 ) -> Matrix[C]:
     """Return the matrix of `shard`. Cells of other shards are left out."""
     return NodeCells([cell for cell in cells if cell.shard == shard]).matrix(rows_max, columns_max)
 
 
-class NodeCells(Generic[C]):
+class NodeCells[C: MatrixCell]:
     """The cells of one shard, of which matrices of any size can be made.
 
     The columns of the region `home` come first. The nodes in `down` get a row even without cells.

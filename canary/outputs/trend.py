@@ -21,7 +21,7 @@ class RatioWindow:
     step_s: float
     _first: int = 0
     """The number of the oldest step that is kept. Step n begins at the time `n * step_s`."""
-    _sums: "array[float]" = field(default_factory=lambda: array("d"))
+    _sums: array[float] = field(default_factory=lambda: array("d"))
     """The two sums of this step and of each later one.
 
     An agent has five windows for each shard, so they must be small.

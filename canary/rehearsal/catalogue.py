@@ -209,7 +209,7 @@ class Catalogue:
         heads = ("fault", "description", "injected by", "expected kind", "expected scope", "PAGE within")
         return "".join(f"| {' | '.join(row)} |\n" for row in (heads, ["---"] * len(heads), *rows))
 
-    def only(self, names: Sequence[str]) -> "Catalogue":
+    def only(self, names: Sequence[str]) -> Catalogue:
         """Return a copy of this list with only the faults with these names, or with all if `names` is empty.
 
         Raises ConfigError if a name is unknown.

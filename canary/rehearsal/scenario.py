@@ -208,7 +208,7 @@ class Scenario:
     steps: tuple[ScenarioStep, ...]
     expect: Expectations
 
-    def behind_one_address(self) -> "Scenario":
+    def behind_one_address(self) -> Scenario:
         """Return it without the expectations that need a canary on each node at every moment.
 
         A gate gets the time in which a canary moves to another node.

@@ -26,7 +26,7 @@ class MemoryNode:
     up: bool = True
     starts: int = 1
     """How often the node was started."""
-    sockets: list["MemorySocket"] = field(default_factory=list)
+    sockets: list[MemorySocket] = field(default_factory=list)
     """The open websockets."""
     held: dict[str, tuple[str, Mapping[str, Any]]] = field(default_factory=dict)
     """User -> channel and event of the message that waits to be overtaken."""
@@ -88,7 +88,7 @@ class MemorySocket:
         self.node.sockets.append(self)
         try:
             await self._converse()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the client has gone, or `end` has cut the connection
         finally:
             self.node.sockets.remove(self)

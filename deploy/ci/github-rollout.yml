@@ -17,6 +17,8 @@ jobs:
     runs-on: ubuntu-24.04           # the runner must reach the chat
     steps:
       - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803  # v6.1.0
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c  # v6.0.0
+        with: { python-version: "3.15" }
       - name: Install canary
         run: |
           python3 -m venv "$RUNNER_TEMP/canary"

@@ -1,6 +1,6 @@
 # Deploys a build with rollout.sh. Create US_EAST_SECRET as a masked CI/CD variable.
 rollout:
-  image: python:3.11-bookworm
+  image: python:3.15-bookworm
   rules:
     - if: $NEW && $OLD              # start a pipeline with these two variables
   resource_group: rollout           # two gates at once would use the same chat users

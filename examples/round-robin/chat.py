@@ -51,7 +51,9 @@ def answer(body: Any, status: int = 200) -> JSONResponse:
 def user_of(connection: HTTPConnection) -> str:
     header = connection.headers.get("Authorization", "").removeprefix("Bearer ")
     try:
-        return jwt.decode(header or connection.query_params.get("token", ""), TOKEN_KEY, ["HS256"])["sub"]
+        return jwt.decode(header or connection.query_params.get("token", ""), jwt.Key.from_secret(TOKEN_KEY))[
+            "sub"
+        ]
     except jwt.PyJWTError as error:
         raise HTTPException(401, str(error), NAMES) from None
 
@@ -72,7 +74,13 @@ async def log_in(request: Request) -> JSONResponse:
     form = await request.json()
     if not compare_digest(form["password"].encode(), PASSWORD.encode()):
         return answer({"error": "wrong password"}, 401)
-    return answer({"token": jwt.encode({"sub": form["user"], "exp": int(time.time()) + TOKEN_S}, TOKEN_KEY)})
+    return answer(
+        {
+            "token": jwt.encode(
+                {"sub": form["user"], "exp": int(time.time()) + TOKEN_S}, jwt.Key.from_secret(TOKEN_KEY)
+            )
+        }
+    )
 
 
 async def send(request: Request) -> JSONResponse:

@@ -8,7 +8,7 @@ for program in canary node npm redis-server; do
 done
 [ -d node_modules/@opentelemetry ] || npm ci
 
-export CHAT_PASSWORD=sesame-open OTEL_BSP_SCHEDULE_DELAY=200
+export CHAT_PASSWORD=sesame-open
 scratch=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
 

@@ -2,16 +2,19 @@
 // The variables OTEL_EXPORTER_OTLP_ENDPOINT and OTEL_SERVICE_NAME configure it.
 
 import { context, propagation, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
+import { W3CTraceContextPropagator } from "@opentelemetry/core";
 import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-http";
 import { detectResources, envDetector } from "@opentelemetry/resources";
-import { BatchSpanProcessor, NodeTracerProvider } from "@opentelemetry/sdk-trace-node";
+import { BatchSpanProcessor, TracerProvider } from "@opentelemetry/sdk-trace";
 import { RedisAdapter } from "@socket.io/redis-adapter";
 
-new NodeTracerProvider({
+context.setGlobalContextManager(new AsyncLocalStorageContextManager());
+propagation.setGlobalPropagator(new W3CTraceContextPropagator());
+const tracer = new TracerProvider({
   resource: detectResources({ detectors: [envDetector] }),
-  spanProcessors: [new BatchSpanProcessor(new OTLPTraceExporter())],
-}).register();
-const tracer = trace.getTracer("chat");
+  spanProcessors: [new BatchSpanProcessor({ exporter: new OTLPTraceExporter(), scheduledDelayMillis: 200 })],
+}).getTracer("chat");
 
 // A middleware for `socket.use`. The span lasts until the message is acknowledged.
 export function accept(packet, next) {

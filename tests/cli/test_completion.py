@@ -1,7 +1,6 @@
 """Tests the completion scripts in the real shells. `make tools-e2e` installs fish and zsh."""
 
 import os
-import pty
 import select
 import subprocess
 import time
@@ -17,6 +16,7 @@ from canary.events import Change, IncidentChanged, trace_id
 from canary.journal import open_journal
 from tests.outputs.records import WALL_OFFSET_S, incident
 from tests.support.proving import CANARY, HANG_S, ROOT, invoke
+from tests.support.terminal import start_in_terminal
 
 BASH = """\
 source "{script}"
@@ -118,11 +118,12 @@ def test_the_tab_key_completes_in_an_interactive_zsh(place):
     shell.mkdir()
     (shell / "_canary").write_text((place / "script.zsh").read_text())
     (shell / ".zshrc").write_text(f"fpath+={shell}\nautoload -U compinit; compinit -u\nPS1='ready> '\n")
-    pid, master = pty.fork()
-    if pid == 0:
-        os.chdir(place)
-        path = f"{CANARY.parent}:{os.environ['PATH']}"
-        os.execvpe("zsh", ["zsh", "-i"], os.environ | {"ZDOTDIR": str(shell), "PATH": path, "TERM": "dumb"})
+    environ = os.environ | {
+        "ZDOTDIR": str(shell),
+        "PATH": f"{CANARY.parent}:{os.environ['PATH']}",
+        "TERM": "dumb",
+    }
+    pid, master = start_in_terminal(["zsh", "-i"], place, environ)
     try:
         read_until(master, "ready> ")
         os.write(master, b"canary check --shard sing\t")

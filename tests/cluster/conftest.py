@@ -179,7 +179,7 @@ class Cluster:
     def token(self, user: str | None = None, secret: str | None = None, **claims: Any) -> str:
         """Return a token for a user, or a server token if `user` is None."""
         who = {"user_id": user} if user else {"server": True}
-        return jwt.encode({**who, **claims}, secret or self.secret, algorithm="HS256")
+        return jwt.encode({**who, **claims}, jwt.Key.from_secret(secret or self.secret))
 
     def call(
         self,
@@ -216,7 +216,7 @@ class Cluster:
         path = f"/channels/messaging/{channel}/message"
         return self.call(user, node, "POST", path, {"message": message}, http=http)
 
-    def watch(self, client: "Client", channel: str, node: int) -> httpx.Response:
+    def watch(self, client: Client, channel: str, node: int) -> httpx.Response:
         """Ask `node` to let the client's websocket watch a channel.
 
         The answer contains the state of the channel.

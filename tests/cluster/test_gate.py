@@ -49,5 +49,5 @@ def has_ended(child: Path) -> bool:
     """
     try:
         return Path(f"/proc/{child.read_text().strip()}/stat").read_text().split()[2] == "Z"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True

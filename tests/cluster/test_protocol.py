@@ -27,7 +27,7 @@ SECRET = "a secret that is long enough to be one"
 
 
 def token(**claims):
-    return jwt.encode(claims, SECRET, algorithm="HS256")
+    return jwt.encode(claims, jwt.Key.from_secret(SECRET))
 
 
 def code_of(call, *arguments):

@@ -61,7 +61,7 @@ class Podman:
         copytree(DEPLOY, context / "deploy")
         wheel = [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", context / "dist"]
         subprocess.run(wheel, cwd=ROOT, check=True)
-        variables = ("PATH=/usr/bin", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/wheels")
+        variables = ("PATH=/usr/local/bin:/usr/bin", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/wheels")
         self("import", *(f"--change=ENV {one}" for one in variables), INSTALLED / "base.tar", "base")
         offline = ["--isolation=chroot", "--pull-never", "--from=base", f"-v={INSTALLED}/wheels:/wheels:ro"]
         self("build", *offline, "-f", context / "deploy/container/Containerfile", "-t", IMAGE, context)

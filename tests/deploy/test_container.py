@@ -4,12 +4,10 @@ import re
 import subprocess
 import sys
 import tomllib
-from importlib.metadata import metadata
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 from tests.deploy.manifests import DEPLOY
@@ -39,7 +37,7 @@ def test_the_image_has_bytecode_of_pythons_own_modules(tmp_path):
     """The command of the Containerfile is run on one module."""
     (command,) = re.findall(r"^RUN (python -m compileall .*)$", CONTAINERFILE.read_text(), re.MULTILINE)
     *words, place = command.split()
-    assert place == "/usr/local/lib/python3.11"
+    assert place == "/usr/local/lib/python3.15"
     (tmp_path / "json").mkdir()
     (tmp_path / "json/decoder.py").write_text("")
     subprocess.run([sys.executable, *words[1:], tmp_path], check=True, timeout=HANG_S)
@@ -81,9 +79,3 @@ def test_an_extra_installs_tested_packages_beside_those_of_production(extra):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = {canonicalize_name(Requirement(line).name) for line in project["optional-dependencies"][extra]}
     assert wanted <= {canonicalize_name(pin.partition("==")[0]) for pin in with_extra}
-
-
-def test_each_pinned_package_accepts_the_oldest_supported_python():
-    names = (pin.partition("==")[0] for pin in pins(ROOT / "requirements.lock"))
-    needs = {name: metadata(name).get("Requires-Python", "") for name in names}
-    assert {name: need for name, need in needs.items() if "3.11.0" not in SpecifierSet(need)} == {}

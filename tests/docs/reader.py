@@ -23,14 +23,10 @@ with ```sh.
 `cd`, `export`, `set` and `.` take effect for the rest of the page in the same terminal.
 """
 
-import fcntl
 import os
-import pty
 import re
 import signal
-import struct
 import subprocess
-import termios
 import threading
 import time
 from collections.abc import Iterator
@@ -41,6 +37,7 @@ from pathlib import Path
 from markdown_it import MarkdownIt
 
 from tests.support.proving import HANG_S
+from tests.support.terminal import start_in_terminal
 
 ROWS, COLUMNS = 50, 110
 COMMAND_WITHIN_S = 300.0
@@ -127,14 +124,8 @@ class Terminal:
     read_to: int = 0
 
     @classmethod
-    def open(cls, command: str, place: Path, environ: dict[str, str]) -> "Terminal":
-        pid, master = pty.fork()
-        if pid == 0:
-            # In the background SIGINT is ignored, and children inherit that.
-            signal.signal(signal.SIGINT, signal.SIG_DFL)
-            os.chdir(place)
-            os.execvpe("bash", ["bash", "-c", command], environ)
-        fcntl.ioctl(master, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
+    def open(cls, command: str, place: Path, environ: dict[str, str]) -> Terminal:
+        pid, master = start_in_terminal(["bash", "-c", command], place, environ, (ROWS, COLUMNS))
         terminal = cls(pid, master)
         threading.Thread(target=terminal._read, daemon=True).start()
         return terminal

@@ -56,7 +56,7 @@ class Room(set[str]):
             "m.room.join_rules": {"join_rule": "public" if is_public else "invite"},
         } | {event["type"]: event["content"] for event in request.get("initial_state", ())}
 
-    def admits(self, user: str, user_id: str, rooms: dict[str, "Room"]) -> bool:
+    def admits(self, user: str, user_id: str, rooms: dict[str, Room]) -> bool:
         rule = self.state["m.room.join_rules"]
         has_key = any(user in rooms[one["room_id"]] for one in rule.get("allow", ()))
         return rule["join_rule"] == "public" or user in self or user_id in self.invited or has_key

@@ -297,7 +297,9 @@ async def test_a_shard_without_a_secret_accepts_the_tokens_of_a_program(
     shard, canaries, beat, nursery, tmp_path
 ):
     for canary in canaries:
-        (tmp_path / canary.name).write_text(jwt.encode({"user_id": canary.name}, "k" * 32))
+        (tmp_path / canary.name).write_text(
+            jwt.encode({"user_id": canary.name}, jwt.Key.from_secret("k" * 32))
+        )
     command = ("cat", f"{tmp_path}/{{user}}")
     issued = dataclasses.replace(shard, secret=Secret(""), token_command=command)
     network = MemoryNetwork([issued], seed=1, nursery=nursery)

@@ -1,4 +1,4 @@
-"""The remedy for an authority that only the strict check of Python 3.13 refuses."""
+"""The remedy for an authority that only Python's strict check refuses."""
 
 import re
 import ssl
@@ -25,7 +25,6 @@ def shake_hands(place: Path, *extensions: str) -> None:
         ssl.create_default_context(cafile=place / "ca"),
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
     )
-    trusting.verify_flags |= ssl.VERIFY_X509_STRICT
     serving.load_cert_chain(place / "chat", place / "chat.key")
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = trusting.wrap_bio(down, up, server_hostname="chat")

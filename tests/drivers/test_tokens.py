@@ -32,7 +32,7 @@ def test_a_token_is_signed_with_the_secret():
     token = sign_token({"sub": "tweety"}, Secret("short"))
     assert jwt.get_unverified_header(token)["alg"] == "HS256"
     with pytest.warns(match="below the minimum"):
-        assert jwt.decode(token, "short", ["HS256"]) == {"sub": "tweety"}
+        assert jwt.decode(token, jwt.Key.from_secret("short")) == {"sub": "tweety"}
 
 
 @pytest.mark.parametrize("context", [AttachError, SendRefused, LookFailed])
@@ -66,7 +66,7 @@ def issued(tmp_path: Path) -> Callable[..., IssuedTokens]:
 
 def token(life_s: float | None = 3600, user: str = "tweety") -> str:
     expiry = {} if life_s is None else {"exp": time.time() + life_s}
-    return jwt.encode({"user_id": user, **expiry}, KEY, algorithm="HS256")
+    return jwt.encode({"user_id": user, **expiry}, jwt.Key.from_secret(KEY))
 
 
 def is_running(pid: int) -> bool:
@@ -82,7 +82,7 @@ async def test_the_program_gets_the_user_as_an_argument_and_no_shell_reads_it(tm
     command = ("cat", f"{tmp_path}/id={{user}}")
     tokens = IssuedTokens(replace(SHARD, token_command=command), Sockets())
     for user in ("tweety", "$HOME; `id`"):
-        issued = jwt.encode({"user_id": user}, KEY)
+        issued = jwt.encode({"user_id": user}, jwt.Key.from_secret(KEY))
         (tmp_path / f"id={user}").write_text(issued)
         assert await tokens.user(user) == issued
 
@@ -235,8 +235,11 @@ async def test_the_program_and_its_children_end_with_a_call_that_is_cancelled(is
         ("true", "its output is not a JSON Web Token"),
         ("echo a secret that is no token", "its output is not a JSON Web Token"),
         (f"echo {token()} {token()}", "its output is not a JSON Web Token"),
-        (f"echo {jwt.encode({'exp': 'soon'}, KEY)}", "its output is not a JSON Web Token"),
-        (f"echo {jwt.encode({'exp': [1]}, KEY)}", "its output is not a JSON Web Token"),
+        (
+            f"echo {jwt.encode({'exp': 'soon'}, jwt.Key.from_secret(KEY))}",
+            "its output is not a JSON Web Token",
+        ),
+        (f"echo {jwt.encode({'exp': [1]}, jwt.Key.from_secret(KEY))}", "its output is not a JSON Web Token"),
         ("yes", f"its output is larger than {OUTPUT_BYTES_MAX >> 10} KiB"),
         (f"echo {token(user='sylvester')}", "the claim `user_id` of its token is not this user"),
         ("sleep 60 & echo $! > child.new; mv child.new child; wait", "it did not end within 5 s"),

@@ -95,7 +95,7 @@ class Connection:
                         for answer in self._answers(event.data.decode()):
                             self._protocol.send_text(answer.encode())
                 await self._flush()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return
 
     async def say(self, *frames: str) -> None:
@@ -253,7 +253,7 @@ class TcpXmppConnection(Connection):
             if self._is_direct:
                 await self._secure()
             await self._read()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return
 
     async def _secure(self) -> None:

@@ -118,7 +118,7 @@ class Relay:
 class Relays:
     """Runs relays in a thread of their own inside `with`."""
 
-    def __enter__(self) -> "Relays":
+    def __enter__(self) -> Relays:
         self._loop = asyncio.new_event_loop()
         self._relays: list[Relay] = []
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)

@@ -232,7 +232,7 @@ class ClusterLog:
 
     @classmethod
     @cache
-    def of(cls, directory: Path) -> "ClusterLog":
+    def of(cls, directory: Path) -> ClusterLog:
         texts = [path.read_text() for path in directory.glob("*.jsonl")]
         return cls(
             sorted([json.loads(line) for text in texts for line in text.splitlines()], key=itemgetter("t"))

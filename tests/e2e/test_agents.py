@@ -73,7 +73,7 @@ def test_agents_without_the_secret_judge_each_others_messages(cluster, tmp_path)
         for node in cluster.nodes(home)
     ]
     for name in names:
-        (tokens / name).write_text(jwt.encode({"user_id": name}, cluster.secret))
+        (tokens / name).write_text(jwt.encode({"user_id": name}, jwt.Key.from_secret(cluster.secret)))
     config = cluster.config()
     issued = f'token_command = ["cat", "{tokens}/{{user}}"]'
     config.write_text(re.sub("secret_file = .*", f'{issued}\nchannel = "canary:issued"', config.read_text()))

@@ -63,7 +63,7 @@ class NodeRestarts:
         self._block_ended = Event()
         self._thread = ThreadPoolExecutor(1)
 
-    def __enter__(self) -> "NodeRestarts":
+    def __enter__(self) -> NodeRestarts:
         self._deploys = self._thread.submit(self._keep_deploying)
         return self
 

@@ -68,7 +68,7 @@ def left_by_probes(cluster: Cluster) -> list[float]:
     url, everywhere = cluster.nodes("us-east")["us-east-1"]["url"], {"filter_conditions": {"type": "canary"}}
     login = {
         "api_key": cluster.ready["api_key"],
-        "authorization": jwt.encode({"server": True}, cluster.secret),
+        "authorization": jwt.encode({"server": True}, jwt.Key.from_secret(cluster.secret)),
     }
     search = {"payload": json.dumps({**everywhere, "query": "probe", "limit": 100})}
     found = [one["message"] for one in httpx.get(f"{url}/search", params=login | search).json()["results"]]

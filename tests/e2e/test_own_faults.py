@@ -54,7 +54,7 @@ class FaultyAgent:
     running: Running
     orders: Path
     journal: Path
-    forwarding: "subprocess.Popen[bytes] | None" = None
+    forwarding: subprocess.Popen[bytes] | None = None
     """The process that connects it to the nodes, if the agent runs in a network namespace."""
 
     @property

@@ -3,6 +3,7 @@ container image.
 """
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -213,6 +214,8 @@ def test_scheduled_runs_with_one_journal_page_once_and_resolve_the_incident(clus
 
 # --- like the container image -------------------------------------------------------------------------------
 
+PYTHON = ROOT / ".python"
+
 JAIL = """\
 set -e
 mount --make-rprivate /
@@ -235,10 +238,12 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """
     place = tmp_path_factory.mktemp("image")
     uv, python = CANARY.parent / "uv", place / "venv/bin/python"
+    assert PYTHON.exists(), "there is no Python that every user can run: python tools/image_python.py"
+    shutil.copytree(PYTHON, place / "python", symlinks=True)
     into = ["pip", "install", "-q", "--python", python]
     for command in (
         [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", place],
-        [uv, "venv", "-q", "--relocatable", "--python", "/usr/bin/python3", place / "venv"],
+        [uv, "venv", "-q", "--relocatable", "--python", place / "python/bin/python", place / "venv"],
         [uv, *into, "--require-hashes", "-r", ROOT / "deploy/requirements.lock"],
         [uv, *into, "--no-deps", "--no-index", place / f"canary_fleet-{__version__}-py3-none-any.whl"],
     ):
@@ -258,8 +263,8 @@ def open_to_all(place: Path) -> None:
 @pytest.fixture
 def jailed(cluster, tmp_path_factory) -> Callable[..., subprocess.Popen[str]]:
     """Return a function that starts a command as a non-root user, who can write only to the folder `home`."""
-    if os.geteuid() != 0 or not Path("/usr/bin/python3").exists():
-        pytest.skip("THE IMAGE IS NOT TESTED: it needs root, and a /usr/bin/python3 that every user can run")
+    if os.geteuid() != 0:
+        pytest.skip("THE IMAGE IS NOT TESTED: it needs root")
     home = tmp_path_factory.mktemp("home")
     os.chown(home, NOBODY, NOBODY)
 

@@ -75,7 +75,7 @@ class AgentStub:
         self.failed.add(heartbeat.id)
         self.notices.handlers(records.failed(heartbeat))
 
-    def beat(self, *others: "AgentStub", is_accepted: bool = True) -> int:
+    def beat(self, *others: AgentStub, is_accepted: bool = True) -> int:
         """Let each sender send a heartbeat, which the canaries of the others receive.
 
         Return the number of names in them.

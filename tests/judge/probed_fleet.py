@@ -161,7 +161,7 @@ class ProbedFleet:
             fact = ProbeFact(function, fact, fact.at, name, receivers, is_short)
         heappush(self._due, (fact.at, next(self._order), fact))
 
-    def run(self, until: float) -> "ProbedFleet":
+    def run(self, until: float) -> ProbedFleet:
         while self.now < until:
             deadline, next_at = self.watch.next_deadline(), self._due[0][0] if self._due else until
             if deadline is not None and max(deadline, self.now + 0.1) < min(next_at, until):

@@ -27,7 +27,7 @@ ENTRYPOINT ["/catatonit", "-P"]
 BASE = """
 FROM scratch
 ADD base.tar /
-ENV PATH=/usr/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
+ENV PATH=/usr/local/bin:/usr/bin PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 """
 BUILDAH = ("buildah", f"--root={LIB}/buildah", "--runroot=/run/buildah", "--storage-driver=overlay")
 POLICY = f"--signature-policy={LIB}/settings/policy.json"

@@ -4,7 +4,6 @@ They have their own users, network, mounts and processes, and no route out. Thei
 outside, so the kernel refuses its writes to the machine's sysctls, cgroups and files.
 """
 
-import ctypes
 import os
 import shutil
 import subprocess
@@ -23,7 +22,6 @@ LIB = Path("/var/lib")
 
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(LIB), "TMPDIR": str(LIB / "tmp")}
 NAMESPACES = ("--user", "--net", "--mount", "--pid", "--uts", "--ipc")
-CLONE_NEWNET = 0x40000000
 
 # Prints its id on the machine, and lives until its input is closed. That also happens if the tests are
 # killed. The kernel then ends all processes inside, and the shell around them removes the folder.
@@ -74,11 +72,11 @@ class Sandbox:
     def network(self) -> Iterator[None]:
         """Put the sockets, threads and processes that this thread creates in the block into the network."""
         with open("/proc/thread-self/ns/net") as outside, open(f"/proc/{self.pid}/ns/net") as inside:
-            _enter_network(inside)
+            os.setns(inside, os.CLONE_NEWNET)
             try:
                 yield
             finally:
-                _enter_network(outside)
+                os.setns(outside, os.CLONE_NEWNET)
 
     def _start(self, words: tuple[object, ...], output: int | IO[bytes]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
@@ -136,9 +134,3 @@ def _copy(source: Path, target: Path) -> None:
 
 def _give_to_root_inside(path: Path) -> None:
     subprocess.run(["chown", "-R", f"{ROOT_OUTSIDE}:{ROOT_OUTSIDE}", path], check=True)
-
-
-def _enter_network(namespace: IO[str]) -> None:
-    # `os.setns` needs Python 3.12.
-    if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

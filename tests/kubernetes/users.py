@@ -62,7 +62,7 @@ class Users:
         self._must_stop = Event()
 
     @contextmanager
-    def chatting(self) -> Iterator["Users"]:
+    def chatting(self) -> Iterator[Users]:
         """Connect one user after the other, and let them chat during the block."""
         threads = [Thread(target=self._chat, args=user) for user in enumerate(STAYS_S)]
         try:
@@ -96,7 +96,7 @@ class Users:
         )
 
     def _chat(self, user: int, stay_s: float) -> None:
-        token = jwt.encode({"sub": f"user-{user}"}, self._secret)
+        token = jwt.encode({"sub": f"user-{user}"}, jwt.Key.from_secret(self._secret))
         while not self._must_stop.is_set():
             tried_at = time.time()
             try:
@@ -104,7 +104,7 @@ class Users:
                     _call(connection, "connect", token=token)
                     _call(connection, "subscribe", channel=CHANNEL)
                     self._visit(connection, stay_s)
-            except (OSError, WebSocketException):
+            except OSError, WebSocketException:
                 self._refused_at.append(tried_at)
                 self._must_stop.wait(1)
 

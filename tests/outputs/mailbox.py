@@ -59,7 +59,7 @@ class Mailbox:
     def address(self) -> str:
         return f"[{self._host}]:{self._port}" if ":" in self._host else f"{self._host}:{self._port}"
 
-    def __enter__(self) -> "Mailbox":
+    def __enter__(self) -> Mailbox:
         if self._encrypted_from_start:
             secured = {"ssl_context": self._tls}
         else:
@@ -81,7 +81,7 @@ class Mailbox:
     def __exit__(self, *_: object) -> None:
         self._controller.stop()
 
-    def wait(self, condition: Callable[["Mailbox"], bool], within_s: float = HANG_S) -> None:
+    def wait(self, condition: Callable[[Mailbox], bool], within_s: float = HANG_S) -> None:
         with self._changed:
             assert self._changed.wait_for(lambda: condition(self), within_s), self.attempts
 

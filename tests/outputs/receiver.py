@@ -85,7 +85,7 @@ class Receiver:
     def accepted(self) -> list[Request]:
         return [request for request in self.requests if request.status == 200]
 
-    def __enter__(self) -> "Receiver":
+    def __enter__(self) -> Receiver:
         self._server = ThreadingHTTPServer((self._host, self._port), self._handler())
         self._server.daemon_threads = True
         self._server.handle_error = lambda *_: (
@@ -103,7 +103,7 @@ class Receiver:
         self._hang.set()
         stop_serving(self._server)
 
-    def wait(self, condition: Callable[["Receiver"], bool], within_s: float = HANG_S) -> None:
+    def wait(self, condition: Callable[[Receiver], bool], within_s: float = HANG_S) -> None:
         with self._changed:
             assert self._changed.wait_for(lambda: condition(self), within_s), self.requests
 

@@ -96,7 +96,7 @@ class Play:
         reason: str = "HTTP 500",
         shards: tuple[str, ...] = ("east",),
         last_failure: float | None = None,
-    ) -> "Play":
+    ) -> Play:
         """Add an incident that opens with another scope, is corrected at once, and is resolved."""
         name = IncidentId(f"i{opened:g}")
         for change, place in (

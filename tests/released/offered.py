@@ -40,7 +40,7 @@ def parameters(thing: Any) -> dict[str, inspect.Parameter]:
         return {}  # its signature belongs to Python, and differs between versions
     try:
         return dict(inspect.signature(thing).parameters)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Python 3.11 has no signature for a Struct with a field such as `array[float]`.
         fields, kind = getattr(thing, "__struct_fields__", ()), inspect.Parameter.POSITIONAL_OR_KEYWORD
         return {name: inspect.Parameter(name, kind, default=None) for name in fields}

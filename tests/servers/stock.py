@@ -223,9 +223,7 @@ def _write_certificate(authority: trustme.CA, server: Stock) -> None:
 
 
 @contextmanager
-def _running(
-    command: list[str], server: Stock, environ: "os._Environ[str] | dict[str, str]"
-) -> Iterator[None]:
+def _running(command: list[str], server: Stock, environ: os._Environ[str] | dict[str, str]) -> Iterator[None]:
     with (server.place / "console").open("ab") as said:
         process = subprocess.Popen(command, cwd=server.place, stdout=said, stderr=said, env=environ)
 

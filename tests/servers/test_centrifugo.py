@@ -125,7 +125,7 @@ async def test_the_server_accepts_the_tokens_of_a_program(shard: Shard, canary: 
     secret = tmp_path / "secret"
     secret.write_text(shard.secret.reveal())
     claims = f"'sub': sys.argv[2], 'aud': '{AUDIENCE}', 'iss': '{ISSUER}'"
-    code = f"import jwt, sys; print(jwt.encode({{{claims}}}, open(sys.argv[1]).read()))"
+    code = f"import jwt, sys; print(jwt.encode({{{claims}}}, jwt.Key.from_secret(open(sys.argv[1]).read())))"
     command = (sys.executable, "-c", code, str(secret), "{user}")
     async with open_driver(replace(shard, secret=Secret(""), token_command=command), "alone", 1.0) as driver:
         await driver.prepare([canary])

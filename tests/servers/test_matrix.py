@@ -115,7 +115,7 @@ def test_a_healthy_server_causes_no_page(fleet: Fleet):
     assert fleet.events("alarm", is_page) == []
     assert fleet.verdicts()["delivered"] >= 3.5 * HEALTHY_S  # of 4 a second
     assert {event["settled"][0]["labels"]["sender"]["build"] for event in fleet.events("closed")} == {
-        "Synapse/1.163.2"
+        "Synapse/1.167.1"
     }
 
 

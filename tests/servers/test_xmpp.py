@@ -118,7 +118,7 @@ class Breakable(Sockets):
         super().__init__()
         self._last = socket.socket()
 
-    def __enter__(self) -> "Breakable":
+    def __enter__(self) -> Breakable:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -173,7 +173,7 @@ class Node:
     """Data that the node writes to websockets."""
     hands: Gate = field(default_factory=Gate)
     """Answers of the node to requests."""
-    sessions: list["DirectSession"] = field(default_factory=list)
+    sessions: list[DirectSession] = field(default_factory=list)
     held: dict[CanaryName, Message] = field(default_factory=dict)
     """By sender, the message that is held until the next one has overtaken it."""
     refused_calls: set[str] = field(default_factory=set)
@@ -248,7 +248,7 @@ class World:
         self.chats = {shard.name: Chat(self, shard) for shard in config.shards}
         self._chats = {"": self.chats}
 
-    def chats_of(self, instance: str) -> dict[str, "Chat"]:
+    def chats_of(self, instance: str) -> dict[str, Chat]:
         """Return the drivers of the agents with this name.
 
         Their users and channels are others than those of the first ones.
@@ -396,7 +396,7 @@ def place_of(region: str, instance: str) -> str:
 class DirectSession:
     """A `canary.drivers.DirectSession` that passes on messages in the order in which they arrive."""
 
-    def __init__(self, chat: "Chat", world: World, node: Node, canary: Canary, connection: str) -> None:
+    def __init__(self, chat: Chat, world: World, node: Node, canary: Canary, connection: str) -> None:
         self.chat = chat
         self.node = node.name
         self.build = node.build.name

@@ -8,7 +8,6 @@ from itertools import count
 from math import inf
 from random import Random
 from statistics import mean, quantiles
-from typing import TypeVar
 
 from canary.config import Detection, Heartbeats
 from canary.events import (
@@ -40,7 +39,6 @@ from canary.judge.detector.rounds import ARRIVED, EXCUSED, EXPECTED, MISSED
 TEN_SECONDS = Heartbeats(period_s=1, deadline_s=10, pause_allowance_s=3)
 DEFAULT = Detection()
 SOMEWHERE = End("us-east", "us-1", "good-1")
-T = TypeVar("T")
 Missing = Callable[[Random, int, list[Route]], set[Route]]
 """Returns the routes that miss their heartbeat in a round, from a random generator, the number of the round
 and all routes.
@@ -168,7 +166,7 @@ class Rig:
         senders = sorted({route.sender for route in self.shard_of})
         return {sender: random.random() * self.heartbeats.period_s for sender in senders}
 
-    def told(self, kind: type[T]) -> list[T]:
+    def told[T](self, kind: type[T]) -> list[T]:
         return [finding for finding in self.findings if isinstance(finding, kind)]
 
     def play_round(self, missing: set[Route], excused: Collection[Route] = ()) -> list[Alarm]:

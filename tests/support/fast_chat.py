@@ -242,7 +242,7 @@ class Server:
             data = bytes(client.unwritten)
         try:
             written = client.sock.send(data) if data else 0
-        except (BlockingIOError, ssl.SSLWantWriteError):
+        except BlockingIOError, ssl.SSLWantWriteError:
             written = 0
         except OSError:
             return  # the next read finds the end

@@ -49,7 +49,7 @@ class ForwardProxy:
             client = trio.SSLStream(stream, self.tls, server_side=True, https_compatible=True)
         try:
             await self._forward(client)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # a client that rejects the certificate, or a host that broke the connection
         finally:
             await trio.aclose_forcefully(client)
@@ -105,7 +105,7 @@ class TlsEnd:
             await client.do_handshake()
             async with await trio.open_tcp_stream(*self._to) as server:
                 await _join(client, server)
-        except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except* OSError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # a client that rejects the certificate, or a server that is down
         finally:
             await trio.aclose_forcefully(client)

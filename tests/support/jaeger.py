@@ -42,7 +42,7 @@ class Jaeger:
         return f"http://127.0.0.1:{self.ports['JAEGER_QUERY_PORT']}"
 
     @contextmanager
-    def running(self, *arguments: str) -> Iterator["Jaeger"]:
+    def running(self, *arguments: str) -> Iterator[Jaeger]:
         """Run Jaeger during the block, which begins when it is ready. It starts without traces.
 
         With `arguments`, it gets these in place of the configuration in `tools/`.

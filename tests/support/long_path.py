@@ -9,7 +9,6 @@ Each end is a network namespace without a name, so it disappears with its last p
 packets between their TUN devices, because not every kernel has `netem`.
 """
 
-import ctypes
 import fcntl
 import heapq
 import itertools
@@ -31,14 +30,11 @@ SERVICES = "10.141.0.100"
 """An address at the chat's end whose packets are never lost: for peers, control targets and alerts."""
 FAR = "10.141.0.200"
 
-CLONE_NEWNET = 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 DEVICE = "path"
 PACKET_BYTES_MAX = 1500
 ENDPOINTS = struct.Struct("!12x4s4sHH")
 """Source and destination of a TCP packet without IP options: the addresses, then the ports."""
-
-libc = ctypes.CDLL(None, use_errno=True)
 
 
 class LongPath:
@@ -122,11 +118,14 @@ def _end(addresses: Sequence[str]) -> Iterator[tuple[int, int]]:
 def _inside(namespace: int | None) -> Iterator[None]:
     """Move this thread into a namespace for a `with` block. None stands for a new one."""
     with _opened("/proc/thread-self/ns/net") as before:
-        _check(libc.unshare(CLONE_NEWNET) if namespace is None else libc.setns(namespace, CLONE_NEWNET))
+        if namespace is None:
+            os.unshare(os.CLONE_NEWNET)
+        else:
+            os.setns(namespace, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            _check(libc.setns(before, CLONE_NEWNET))
+            os.setns(before, os.CLONE_NEWNET)
 
 
 @contextmanager
@@ -136,8 +135,3 @@ def _opened(path: str, flags: int = os.O_RDONLY) -> Iterator[int]:
         yield descriptor
     finally:
         os.close(descriptor)
-
-
-def _check(result: int) -> None:
-    if result:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

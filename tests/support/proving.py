@@ -118,7 +118,7 @@ def wait_until(condition: Callable[[], Any], within_s: float = HANG_S) -> Any:
     return value
 
 
-def stop(process: "subprocess.Popen[Any]", within_s: float = HANG_S) -> None:
+def stop(process: subprocess.Popen[Any], within_s: float = HANG_S) -> None:
     """End a process with SIGTERM if it still runs.
 
     If it does not end in time, kill it and raise TimeoutExpired.

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 import trio
 from trio.testing import MockClock
@@ -38,7 +37,6 @@ from canary.testing.memory import MemoryNetwork
 from canary.wire import heartbeat_id
 
 REGIONS = Path(__file__).parents[2] / "regions.toml"
-E = TypeVar("E", bound=Event)
 
 
 @cache
@@ -111,7 +109,7 @@ class Simulation:
     _found: dict[type, tuple[int, list]] = field(default_factory=dict)
     """By kind: how many events were searched, and the result. Timelines ask every second."""
 
-    def of(self, kind: type[E]) -> list[E]:
+    def of[E: Event](self, kind: type[E]) -> list[E]:
         searched, found = self._found.get(kind, (0, []))
         found += [event for event in self.events[searched:] if isinstance(event, kind)]
         self._found[kind] = len(self.events), found

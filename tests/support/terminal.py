@@ -1,14 +1,11 @@
 """Runs `canary` in the foreground of a terminal, and finds processes that it left behind."""
 
-import fcntl
 import os
-import pty
 import re
 import signal
-import struct
 import termios
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -48,15 +45,25 @@ class Terminal:
         return os.waitstatus_to_exitcode(status)
 
 
+def start_in_terminal(
+    words: Sequence[object], place: Path, environ: Mapping[str, str], size: tuple[int, int] = (24, 80)
+) -> tuple[int, int]:
+    """Start a command in a new terminal of so many rows and columns. Return its id and the master's end."""
+    master, slave = os.openpty()
+    termios.tcsetwinsize(slave, size)
+    streams = [(os.POSIX_SPAWN_DUP2, slave, number) for number in range(3)]
+    command = ["setsid", "--ctty", "env", f"--chdir={place}", *map(str, words)]
+    # In the background SIGINT is ignored, and children inherit that.
+    pid = os.posix_spawnp("setsid", command, environ, file_actions=streams, setsigdef=[signal.SIGINT])
+    os.close(slave)
+    return pid, master
+
+
 @contextmanager
 def terminal(*words: object, **environ: str) -> Iterator[Terminal]:
     """Run `canary WORDS` in a new terminal during the block. `environ` is added to the environment."""
-    pid, master = pty.fork()
-    if pid == 0:
-        fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
-        os.chdir(ROOT)
-        given = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
-        os.execve(CANARY, [str(CANARY), *map(str, words)], given | {"TERM": "xterm-256color"} | environ)
+    given = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
+    pid, master = start_in_terminal([CANARY, *words], ROOT, given | {"TERM": "xterm-256color"} | environ)
     shown = Terminal(pid, master, bytearray())
     threading.Thread(target=_read, args=(shown,), daemon=True).start()
     try:
@@ -65,7 +72,7 @@ def terminal(*words: object, **environ: str) -> Iterator[Terminal]:
         try:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
-        except (ProcessLookupError, ChildProcessError):
+        except ProcessLookupError, ChildProcessError:
             pass  # the command has ended already
         os.close(master)
 

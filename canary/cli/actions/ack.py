@@ -85,5 +85,5 @@ def _account() -> str:
     # The journal belongs to the account of the agent, so people run the command with sudo.
     try:
         return os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
+    except KeyError, OSError:  # a container's user may have no name
         return ""

@@ -5,13 +5,10 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TypeVar
 
 from canary.cli.console import exit_on_error, say
 from canary.journal import Follower, JournalError, follow
 from canary.journal.group import JournalGroup, JournalRecords
-
-T = TypeVar("T")
 
 FULL_BYTES = 64 * 1024
 """With less free space, a transaction may not fit."""
@@ -20,7 +17,7 @@ INCOMPLETE = 3
 """Exit code of a command whose result lacks a journal that could not be read."""
 
 
-def read_journals(paths: Sequence[Path], read: Callable[[JournalRecords], T]) -> tuple[T, int]:
+def read_journals[T](paths: Sequence[Path], read: Callable[[JournalRecords], T]) -> tuple[T, int]:
     """Call `read` with the journals at `paths` as one, and return its result and the command's exit code.
 
     A journal that cannot be read is named on standard error, and `read` is called again without it; the exit
@@ -47,7 +44,7 @@ class _UnreadableJournal(Exception):
         self.path = path
 
 
-def _read_group(paths: Sequence[Path], read: Callable[[JournalRecords], T]) -> T:
+def _read_group[T](paths: Sequence[Path], read: Callable[[JournalRecords], T]) -> T:
     with ExitStack() as stack:
         opened: dict[Path, Follower] = {}
         for path in paths:

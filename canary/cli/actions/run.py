@@ -168,7 +168,7 @@ def _warn_at_start(plan: Plan, for_s: float | None, runs_whole_fleet: bool) -> N
         say(f"canary: {warning}")
 
 
-def _finish(result: "_RunResult", journal: Path, for_s: float | None) -> None:
+def _finish(result: _RunResult, journal: Path, for_s: float | None) -> None:
     # A service whose journal could not be written has reported that, and it was stopped, not misconfigured.
     with exit_on_error() if for_s is not None else suppress(JournalError), follow(journal) as follower:
         result.open = follower.with_unwritten().incidents(open_only=True)

@@ -36,7 +36,7 @@ class PageSession:
     """Implements `canary.drivers.Session`. `observe` gets what the page submits and shows."""
 
     def __init__(
-        self, canary: Canary, browser: Browser, observe: Callable[["PageSession", Submitted | Shown], None]
+        self, canary: Canary, browser: Browser, observe: Callable[[PageSession, Submitted | Shown], None]
     ) -> None:
         self.canary = canary
         self.node, self.build, self.connection = clean_name(canary.node) or UNKNOWN, UNKNOWN, uuid4().hex
@@ -56,7 +56,7 @@ class PageSession:
         self._silent_s = 0.0
         self._arrived, self._unread = trio.open_memory_channel[Receipt](inf)
 
-    async def receipts(self) -> AsyncGenerator[Receipt, None]:
+    async def receipts(self) -> AsyncGenerator[Receipt]:
         async for receipt in self._unread:
             yield receipt
         assert self.ending is not None

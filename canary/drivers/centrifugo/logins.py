@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
-from typing import TypeVar
 
 from canary.config import Shard
 from canary.drivers import AttachError, SessionEnded, Unauthorized, WrongProtocol
@@ -41,8 +40,6 @@ NAMESPACE = (
     "`allow_publish_for_subscriber` and `allow_history_for_subscriber`"
 )
 
-C = TypeVar("C", bound=CentrifugoConnection)
-
 
 class Logins:
     """Opens the connections of one shard."""
@@ -54,7 +51,9 @@ class Logins:
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
 
     @asynccontextmanager
-    async def connected(self, canary: Canary, make: Callable[[DatedConnection], C]) -> AsyncIterator[C]:
+    async def connected[C: CentrifugoConnection](
+        self, canary: Canary, make: Callable[[DatedConnection], C]
+    ) -> AsyncIterator[C]:
         """Connect a user for an `async with` block, and yield what `make` returns for its websocket.
 
         Raises AttachError, LoginHeld and OwnFault.
@@ -64,7 +63,7 @@ class Logins:
                 connection = await self._connect_with_valid_token(stack, canary, make)
             yield connection
 
-    async def _connect_with_valid_token(
+    async def _connect_with_valid_token[C: CentrifugoConnection](
         self, stack: AsyncExitStack, canary: Canary, make: Callable[[DatedConnection], C]
     ) -> C:
         token = await self._token(canary)
@@ -82,7 +81,7 @@ class Logins:
                 raise
             return connection
 
-    async def _connect(
+    async def _connect[C: CentrifugoConnection](
         self, stack: AsyncExitStack, canary: Canary, make: Callable[[DatedConnection], C], token: str
     ) -> C:
         path = websocket_path(self._shard)

@@ -1,6 +1,6 @@
 """The messages of a Centrifugo server, their limits and their error codes."""
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from websockets.exceptions import ConnectionClosed
@@ -24,8 +24,6 @@ publications are missing, and new ones may arrive meanwhile. It also ends a conn
 1 MiB waits. A publication has 2 KB on average, and 5 KB at most.
 """
 NO_RESULT = "the chat replied without a result"
-
-T = TypeVar("T")
 
 
 class ReplyError(msgspec.Struct):
@@ -118,7 +116,7 @@ def decoded(line: bytes, is_connected: bool) -> CommandReply:
         raise SessionEnded(f"the chat sent data that is not {CHAT}'s protocol", violation=True) from None
 
 
-def result_of(result: T | None) -> T:
+def result_of[T](result: T | None) -> T:
     if result is None:
         raise SessionEnded(NO_RESULT, violation=True)
     return result

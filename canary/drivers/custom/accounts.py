@@ -135,7 +135,7 @@ class Accounts:
         self._login_shows_refusal = any(map(_shows_refusal, password_steps))
         self._connect_has_password = not self.can_expire and connects_with_secret(description)
 
-    def continue_logins_of(self, earlier: "Accounts") -> None:
+    def continue_logins_of(self, earlier: Accounts) -> None:
         """Use the logins that were made by an earlier form of the description, if they are still valid."""
         if earlier._description.login == self._description.login and earlier._description.logout is None:
             self._logins = earlier._logins
@@ -183,7 +183,7 @@ class Accounts:
         number = login.renewal.number
         try:
             self._keep_login(canary, await self._log_in(canary, values))
-        except (LoginHeld, LockedOut):
+        except LoginHeld, LockedOut:
             if login.number is None or not login.renewal.is_optional:
                 raise
         else:
@@ -346,7 +346,7 @@ class Accounts:
                 else:
                     for step in self._description.register:
                         values |= await self.attach(canary, step, values)
-        except (Unreachable, TooManyLogins):
+        except Unreachable, TooManyLogins:
             raise
         except AttachError as error:
             if isinstance(error, Unauthorized) and self._description.register[-1].exists is not None:

@@ -239,7 +239,7 @@ class Attacher:
                 _take(session, awaited, replace(step, take=from_frames))
 
     async def _subscribe(
-        self, session: CustomSession, connection: Connection, unawaited: "_UnawaitedSteps"
+        self, session: CustomSession, connection: Connection, unawaited: _UnawaitedSteps
     ) -> None:
         """Run the steps of `subscribe` for each room of a connection.
 
@@ -281,7 +281,7 @@ class Attacher:
         connection: Connection,
         step: DescribedStep,
         room: Room,
-        unawaited: "_UnawaitedSteps",
+        unawaited: _UnawaitedSteps,
     ) -> dict[str, Any]:
         """Send the frame of a step, if it has one, and return what the step takes.
 
@@ -307,7 +307,7 @@ class Attacher:
             await _confirmed(session, awaited)
             return _take(session, awaited, step)
 
-    async def _probe(self, session: CustomSession, room: Room, unawaited: "_UnawaitedSteps") -> None:
+    async def _probe(self, session: CustomSession, room: Room, unawaited: _UnawaitedSteps) -> None:
         """Send marks to a room until one of them arrives, which proves the subscription.
 
         Raises _Unconfirmed if the chat accepts none, or if it delivers none although it has done so before.

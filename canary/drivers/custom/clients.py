@@ -184,7 +184,7 @@ class Clients:
                 async with self._attacher.open(first.canary, await self.accounts.values(first.canary)):
                     pass
             is_allowed = first.is_open
-        except (Unauthorized, WrongProtocol):
+        except Unauthorized, WrongProtocol:
             is_allowed = False
         except StepUnanswered as silence:
             is_allowed = not silence.seems_refused
@@ -210,7 +210,7 @@ class Clients:
                 try:
                     session = await stack.enter_async_context(attacher.open(canary, *logins))
                     break
-                except (Unreachable, TooManyLogins):
+                except Unreachable, TooManyLogins:
                     raise
                 except AttachError as error:
                     if not any(self._sessions.values()):

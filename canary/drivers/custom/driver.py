@@ -154,12 +154,12 @@ class CustomDriver(CustomProbes):
         try:
             async with self.attach(canary) as session:
                 await self._clients.try_overlap(session)
-        except (Unauthorized, WrongProtocol, Unreachable):
+        except Unauthorized, WrongProtocol, Unreachable:
             raise
         except StepUnanswered as silence:
             if silence.seems_refused:  # further attempts would hide the reason behind a rate limit or a lock
                 raise silence.as_refusal() from None
-        except (AttachError, LoginHeld):
+        except AttachError, LoginHeld:
             # Otherwise the chat may be failing or limit logins, which the canaries then report.
             self._accounts.require_unrefused_password(canary)
 

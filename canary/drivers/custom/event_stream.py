@@ -51,7 +51,7 @@ class StreamClosed(ConnectionClosed, CodedError):
         self.error_code = None if violation else code
 
     @classmethod
-    def after(cls, error: Exception, preface: str = "") -> "StreamClosed":
+    def after(cls, error: Exception, preface: str = "") -> StreamClosed:
         """Return the end that an error of the chat has caused. A fault of canary or its machine is raised."""
         if isinstance(error, AttachError):
             return cls(f"{preface}{error}", code=code_of(error))
@@ -65,7 +65,7 @@ Begin = Callable[["EventStream"], Awaitable[None]]
 
 
 @asynccontextmanager
-async def open_event_stream(begin: Begin) -> AsyncIterator["EventStream"]:
+async def open_event_stream(begin: Begin) -> AsyncIterator[EventStream]:
     """Yield a stream that has begun. Raises as `open_websocket`."""
     stream = EventStream(begin)
     try:
@@ -89,7 +89,7 @@ class _UnpackedBody:
         is_packed = answer.headers.get("content-encoding", "").lower() == "gzip"
         self._gzip = zlib.decompressobj(zlib.MAX_WBITS | 16) if is_packed else None
 
-    def __aiter__(self) -> "_UnpackedBody":
+    def __aiter__(self) -> _UnpackedBody:
         return self
 
     async def __anext__(self) -> bytes:

@@ -180,7 +180,7 @@ class CustomProbes:
     @asynccontextmanager
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
-    ) -> AsyncIterator["CustomProbeSession"]:
+    ) -> AsyncIterator[CustomProbeSession]:
         rooms = list(dict.fromkeys(self._room_of(channel) for channel in channels))
         async with self._clients.attach(msgspec.structs.replace(user, sends=True), rooms) as session:
             yield CustomProbeSession(session, partial(self._signals, user, rooms))
@@ -287,7 +287,7 @@ class CustomProbes:
         try:
             with self._clients.without_secrets(), looking(user):
                 answer = await self._clients.read_history(user, room)
-        except (LoginHeld, LoginExpired):
+        except LoginHeld, LoginExpired:
             raise
         except LookFailed as error:
             raise SendRefused(str(error)) from error

@@ -203,7 +203,7 @@ class Removal:
                 self._added.pop(canary.name, None)
                 self.possible_authors = []
                 break
-            except (AttachError, LoginHeld):
+            except AttachError, LoginHeld:
                 self._may_log_in = False
                 break
             self._added[canary.name] = canary

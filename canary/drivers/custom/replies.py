@@ -132,7 +132,7 @@ class AnswerReply(SessionReply):
             at = trio.current_time()
             if part and self._unpacker:
                 part = self._unpacker.decompress(part, ANSWER_BYTES_MAX + 1)
-        except (httpx.RequestError, zlib.error):
+        except httpx.RequestError, zlib.error:
             self._unread.append(ReplyEnd(trio.current_time(), problem="the connection broke"))
             return
         self._size += len(part or b"")

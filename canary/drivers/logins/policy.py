@@ -376,7 +376,7 @@ class LoginPolicy:
             raise LoginHeld(f"another login of {account} has no answer yet")
         try:
             yield
-        except (AttachError, trio.Cancelled):  # the timeout of a call cancels its login
+        except AttachError, trio.Cancelled:  # the timeout of a call cancels its login
             self._failed_logins.add(key)
             raise
         else:

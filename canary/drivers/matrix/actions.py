@@ -5,7 +5,7 @@ The id of a message's action is its transaction id, and is also in the field `FI
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from urllib.parse import quote
 
 import httpx
@@ -26,8 +26,6 @@ FILE_NAME = "canary-probe"
 """The name of every file that a probe uploads. A sweep deletes no other."""
 TYPING_MS = 20_000
 """Synapse ends a typing indicator after this time, also if the agent was killed."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,7 +259,7 @@ def _probe_ids(events: Iterable[MatrixEvent]) -> frozenset[str]:
 class Decodable(Protocol):
     """A successful answer of the homeserver."""
 
-    def decoded(self, kind: type[T]) -> T: ...
+    def decoded[T](self, kind: type[T]) -> T: ...
 
 
 def result_of(action: probes.Action, context: ActionContext, answer: Decodable) -> dict[str, Any]:

@@ -178,7 +178,7 @@ class Admission:
             return [f"@{keeper.name}:{creator.server}"]  # it is registered when an agent first needs it
         try:
             user_id = (await self._logged_in(keeper)).name
-        except (Unauthorized, InvalidRequest):
+        except Unauthorized, InvalidRequest:
             return []
         return [] if user_id == creator.name else [user_id]
 

@@ -178,7 +178,7 @@ class MatrixDriver(MatrixProbes):
         await self._calls.close_idle(user)
 
     @asynccontextmanager
-    async def attach(self, canary: Canary) -> AsyncIterator["MatrixSession"]:
+    async def attach(self, canary: Canary) -> AsyncIterator[MatrixSession]:
         account = await self._log_in_and_join(canary)
         if self._shard.users:
             account = await self._at_address_of(canary, account)
@@ -532,7 +532,7 @@ class MatrixSession:
     def receipts(self) -> AsyncIterator[Receipt]:
         return self
 
-    def __aiter__(self) -> "MatrixSession":
+    def __aiter__(self) -> MatrixSession:
         return self
 
     async def __anext__(self) -> Receipt:
@@ -608,7 +608,7 @@ def _heartbeat_in(event: MatrixEvent) -> _DueHeartbeat | None:
         name = HeartbeatId(message["id"])
         _, sender, _ = name.split(".")
         return _DueHeartbeat(name, sender, int(message[wire.FIELD]["due_ns"]))
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return None  # not a heartbeat of this fleet
 
 

@@ -11,7 +11,7 @@ import msgspec
 from canary.backoff import retry_after_s
 from canary.config import Shard
 from canary.drivers import AttachError, LookFailed, Unauthorized, WrongProtocol
-from canary.drivers.calls import JUNK, T
+from canary.drivers.calls import JUNK
 from canary.drivers.codes import http_code
 from canary.drivers.lenient_json import read_json
 from canary.drivers.logins import TooManyLogins, limit_in
@@ -119,7 +119,7 @@ def is_token_refused(response: httpx.Response) -> bool:
     return response.status_code == 401 and problem_of(response).errcode in TOKEN_REFUSED
 
 
-def decode_success(
+def decode_success[T](
     response: httpx.Response, kind: type[T], shard: Shard, remedies: Mapping[str, str] | None = None
 ) -> T:
     """Return the JSON body of a successful answer, decoded as `kind`.

@@ -145,7 +145,7 @@ class Account(MatrixLogin):
         """Return the name of the account's homeserver: `example.org` for the user `@canary:example.org`."""
         return self.name.partition(":")[2]
 
-    def at(self, canary: Canary) -> "Account":
+    def at(self, canary: Canary) -> Account:
         """Return a copy with the same token and rooms for another address of the homeserver.
 
         It renews the token only if it is refused.

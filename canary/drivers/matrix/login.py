@@ -325,7 +325,7 @@ class MatrixLogin:
         try:
             with self.policy.limited("refresh", self.canary.url):
                 tokens = await self._refresh()
-        except (AttachError, LoginHeld):
+        except AttachError, LoginHeld:
             if is_valid:
                 raise
             tokens = None

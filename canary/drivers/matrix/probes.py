@@ -424,7 +424,7 @@ async def _wake_application_service(account: Account) -> None:
             MatrixRequest("POST", PING_PATH, {}, is_routed=True, token=given[AS_TOKEN].reveal()),
             allowed=[401],
         )
-    except (SendRefused, SendUnanswered):
+    except SendRefused, SendUnanswered:
         return  # the webhook decides
     if answer.response.status_code == 401:
         raise FunctionOff(

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from canary.config.table import is_url
 from canary.drivers import SendRefused, SendUnanswered
-from canary.drivers.calls import RETURNS_REDIRECTS, T, decode_acknowledgement
+from canary.drivers.calls import RETURNS_REDIRECTS, decode_acknowledgement
 from canary.drivers.matrix.actions import MatrixRequest, switched_off
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.homeserver import Account
@@ -21,7 +21,7 @@ class Answer(NamedTuple):
     response: httpx.Response
     at: float
 
-    def decoded(self, kind: type[T]) -> T:
+    def decoded[T](self, kind: type[T]) -> T:
         """Return the JSON body as `kind`.
 
         Raises SendRefused or SendUnanswered if the answer is an error or of another type.
@@ -63,7 +63,7 @@ async def _follow(account: Account, redirect: httpx.Response) -> Answer:
     source = redirect.request.url
     try:
         target = source.join(redirect.headers["Location"])
-    except (httpx.InvalidURL, ValueError):
+    except httpx.InvalidURL, ValueError:
         raise SendRefused("the homeserver redirects the download to an invalid address") from None
     # Errors show only the origin, because the rest of the URL may permit the access.
     origin = f"{target.scheme}://{target.netloc.decode()}"

@@ -88,7 +88,7 @@ async def in_turn(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaita
         try:
             if canary.url not in failed:
                 await prepare(canary)
-        except (Unauthorized, WrongProtocol):
+        except Unauthorized, WrongProtocol:
             raise
         except LoginHeld as error:
             held[canary] = error

@@ -55,7 +55,7 @@ class Arrival(Struct, frozen=True, gc=False):
     """The arrival time in monotonic seconds, comparable with `trio.current_time()`."""
     stamp: Stamp
 
-    def coalesced(self) -> "Arrival":
+    def coalesced(self) -> Arrival:
         """Return the arrival of an earlier message of the same read.
 
         The kernel's time is only an upper bound for it.

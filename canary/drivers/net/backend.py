@@ -147,7 +147,7 @@ class BackendStream(httpcore.AsyncNetworkStream):
         ssl_context: ssl.SSLContext,
         server_hostname: str | None = None,
         timeout: float | None = None,
-    ) -> "BackendStream":
+    ) -> BackendStream:
         """Return at once, because the handshake is done."""
         return self
 

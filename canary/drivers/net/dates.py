@@ -48,5 +48,5 @@ def _unix_time(date: str) -> int | None:
     try:
         parsed = parsedate(date)
         return None if parsed is None else timegm(parsed)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None

@@ -8,11 +8,8 @@ from collections.abc import Collection, Iterator, MutableMapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import httpx
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, slots=True)
@@ -24,7 +21,7 @@ class ClientIdentity:
     sticky_names: Collection[str] = ()
     _cookies: dict[str, str] = field(default_factory=dict, repr=False)
 
-    def choose(self, sources: Sequence[T]) -> T:
+    def choose[T](self, sources: Sequence[T]) -> T:
         return sources[self.source % len(sources)]
 
     def cookie(self, name: str) -> str:

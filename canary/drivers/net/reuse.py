@@ -96,7 +96,7 @@ class DialledTransport(httpx.AsyncBaseTransport):
             may_repeat = is_repeatable and trio.current_time() - idle.idle_since >= self._safe_s(idle)
             try:
                 return await self._ask(idle, request)
-            except (httpx.ReadError, httpx.RemoteProtocolError):
+            except httpx.ReadError, httpx.RemoteProtocolError:
                 self._note_end(idle, has_failed_request=True)
                 if not may_repeat:
                     raise

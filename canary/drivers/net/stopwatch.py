@@ -10,7 +10,7 @@ from typing import Self
 
 import trio
 
-_OPEN: ContextVar[tuple["Stopwatch", ...]] = ContextVar("stopwatches", default=())
+_OPEN: ContextVar[tuple[Stopwatch, ...]] = ContextVar("stopwatches", default=())
 
 
 class WaitedTooLong(Exception):

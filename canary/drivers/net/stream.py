@@ -30,7 +30,7 @@ TLS_HEADER_BYTES = 5
 BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 """What a connection raises when it fails. Any other exception of a stream is a bug."""
 
-_BEHIND_SINCE: dict["MeasuredStream", float] = {}
+_BEHIND_SINCE: dict[MeasuredStream, float] = {}
 
 
 def unread_since() -> float | None:
@@ -73,7 +73,7 @@ class MeasuredStream(trio.abc.Stream):
 
     async def start_tls(
         self, context: ssl.SSLContext, host: str, port: int, *protocols: str
-    ) -> trio.SSLStream["MeasuredStream"]:
+    ) -> trio.SSLStream[MeasuredStream]:
         """Perform a TLS handshake that offers `protocols` by ALPN, and return the stream to use from now on.
 
         Raises trio.BrokenResourceError if it fails. The server may close the connection without

@@ -62,5 +62,5 @@ def tcp_state(sock: AnySocket) -> TcpState | None:
     """Return the state of a connection, or None if the kernel lacks one of the fields."""
     try:
         return TcpState._make(STATE.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, STATE.size)))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return None

@@ -42,7 +42,7 @@ class SystemTls(ssl.SSLContext):
 
     def __new__(
         cls, ca_file: str = "", certificate_file: str = "", key_file: str = "", **_: float
-    ) -> "SystemTls":
+    ) -> SystemTls:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
     def __init__(

@@ -24,7 +24,7 @@ TRACESTATE = "canary=true"
 SPAN = re.compile(r"00-([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-[0-9a-f][13579bdf]")
 """A W3C `traceparent` whose span is recorded: the last bit of the flags is set."""
 
-_CURRENT: ContextVar["tuple[Tracing, str, Reached | None] | None"] = ContextVar("span", default=None)
+_CURRENT: ContextVar[tuple[Tracing, str, Reached | None] | None] = ContextVar("span", default=None)
 """With the id and the fields of the innermost stage. The id is empty outside all stages."""
 
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -38,8 +38,6 @@ FILE_TYPE = re.compile(r"\b(file type|content.type|mime|extensions?)\b", re.IGNO
 FILE_TYPE_REMEDY = "allow `.bin` and `application/octet-stream` in the application's `file_upload_config`"
 PAGE = 25
 """The number of messages that Stream's clients read when they open a channel."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +126,7 @@ class _Uploaded(msgspec.Struct):
     file: str
 
 
-def decode(response: httpx.Response, kind: type[T]) -> T:
+def decode[T](response: httpx.Response, kind: type[T]) -> T:
     """Return the body of a successful answer as `kind`. Raises the errors of `Driver.send` otherwise."""
     return decode_acknowledgement(response, kind, CHAT, lambda response: problem_of(response).text)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import Enum
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urljoin
 
 import httpx
@@ -66,8 +66,6 @@ HELPED_PAUSE_S, USELESS_PAUSE_S = 5.0, 60.0
 """How long a proxy's refusals of a user count against the chat after a new token has helped, and after it has
 not.
 """
-
-T = TypeVar("T")
 
 
 class Version(Enum):
@@ -257,11 +255,11 @@ class Api:
             raise limit
         return response
 
-    async def attach_reading(self, canary: Canary, call: ApiCall, kind: type[T]) -> T:
+    async def attach_reading[T](self, canary: Canary, call: ApiCall, kind: type[T]) -> T:
         """Make a call as `attach` does, and return its answer as `kind`."""
         return _read(await self.attach(canary, call), call, kind)
 
-    async def attach_reading_if_offered(self, canary: Canary, call: ApiCall, kind: type[T]) -> T | None:
+    async def attach_reading_if_offered[T](self, canary: Canary, call: ApiCall, kind: type[T]) -> T | None:
         """Make a call as `attach_reading` does.
 
         Return None if the chat does not have the call, or a proxy forbids it.
@@ -415,7 +413,7 @@ def _is_from_user(url: httpx.URL) -> bool:
     return "user_id" in url.params
 
 
-def _read(response: httpx.Response, call: ApiCall, kind: type[T]) -> T:
+def _read[T](response: httpx.Response, call: ApiCall, kind: type[T]) -> T:
     try:
         return read_json(response.content, kind)
     except JUNK as error:

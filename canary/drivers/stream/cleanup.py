@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 import msgspec
@@ -64,8 +64,6 @@ whole seconds.
 
 REGION_END = "-at-"
 """Separates the region from the node in the name of each canary that sends heartbeats."""
-
-T = TypeVar("T")
 
 
 class _Replies(msgspec.Struct):
@@ -278,7 +276,7 @@ class Truncation:
         query = {"state": True, "watch": False, "messages": {**bound, "limit": limit}}
         return (await self._ask(f"{channel_path(channel)}/query", query, ChannelState)).messages
 
-    async def _ask(
+    async def _ask[T](
         self, path: str, body: Mapping[str, Any], kind: type[T], size: StepSize | None = None
     ) -> T:
         """Make a read or, with `size`, a truncation."""

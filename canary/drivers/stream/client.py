@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
@@ -64,8 +64,6 @@ NO_MESSAGES, ONE_MEMBER = {"message_limit": 0}, {"member_limit": 1}
 
 Without them, each channel in the answer has 25 messages and 100 members, as documented by Stream.
 """
-
-T = TypeVar("T", bound=CheckedSession)
 
 
 class _LoginError(Error):
@@ -241,7 +239,7 @@ class StreamClient:
             raise errors[0]
 
     @asynccontextmanager
-    async def connect(
+    async def connect[T: CheckedSession](
         self,
         canary: Canary,
         channels: Sequence[str],

@@ -84,7 +84,7 @@ class StreamSession(CheckedSession):
         canary: Canary,
         connection: str,
         fleet: str,
-        recognise: "Recognise | None" = None,
+        recognise: Recognise | None = None,
     ) -> None:
         super().__init__(websocket, canary, connection)
         self._recognise = recognise or recogniser(fleet)

@@ -35,7 +35,7 @@ async def try_shard_keys(
                 await driver.prepare([sender])
                 async with driver.attach(sender) as session:
                     await pass_long_message(driver, session, sender, shard.channels[0], network.wall())
-        except (SenderRefused, LoginHeld, OwnFault):
+        except SenderRefused, LoginHeld, OwnFault:
             raise
         except DriverError as error:
             return error

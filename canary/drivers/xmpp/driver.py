@@ -267,7 +267,7 @@ class XmppDriver(XmppProbes):
                 }
 
     @asynccontextmanager
-    async def attach(self, canary: Canary) -> AsyncIterator["XmppSession"]:
+    async def attach(self, canary: Canary) -> AsyncIterator[XmppSession]:
         async with self._open_session(canary, receives=True) as session:
             sessions = self._sessions.setdefault((canary.name, canary.url), [])
             sessions.append(session)
@@ -280,7 +280,7 @@ class XmppDriver(XmppProbes):
                     self._people_of_lost[canary.name] = session.people
 
     @asynccontextmanager
-    async def _open_or_new_session(self, canary: Canary) -> AsyncIterator["XmppSession"]:
+    async def _open_or_new_session(self, canary: Canary) -> AsyncIterator[XmppSession]:
         up = [session for session in self._sessions.get((canary.name, canary.url), ()) if session.is_up]
         if up:
             yield up[-1]
@@ -291,7 +291,7 @@ class XmppDriver(XmppProbes):
     @asynccontextmanager
     async def _open_session(
         self, canary: Canary, receives: bool, only: Sequence[str] = ()
-    ) -> AsyncIterator["XmppSession"]:
+    ) -> AsyncIterator[XmppSession]:
         # A session that is not read must not be available to others: the server would give it the messages
         # that wait for the canary's next session. It joins all rooms unless `only` names some.
         async with AsyncExitStack() as after_close, self._accounts.connected(canary.url) as connection:
@@ -310,7 +310,7 @@ class XmppDriver(XmppProbes):
                         self._remark = small_archive.REMARK
                 yield session
 
-    async def _start(self, session: "XmppSession", url: str, is_new: bool, receives: bool) -> None:
+    async def _start(self, session: XmppSession, url: str, is_new: bool, receives: bool) -> None:
         rooms_server = self._shard.driver.topology.rooms_server
         if not (is_new and rooms_server):
             with logging_in(url):
@@ -657,7 +657,7 @@ class XmppSession:
             await ask_each(list(archives), partial(is_archiving, self._stream, is_room=bool(self._rooms)))
         )
 
-    async def measure_limit(self, quiet: "XmppSession", domain: str) -> ByteRateLimit | None:
+    async def measure_limit(self, quiet: XmppSession, domain: str) -> ByteRateLimit | None:
         """Call `canary.drivers.xmpp.rate.measure_limit` with this session as the busy one."""
         return await measure_limit(self._stream, quiet._stream, domain)
 

@@ -72,7 +72,7 @@ class TlsStarter(Protocol):
 
 
 @asynccontextmanager
-async def open_tcp(network: Network, url: str, domain: str) -> AsyncIterator["TcpConnection"]:
+async def open_tcp(network: Network, url: str, domain: str) -> AsyncIterator[TcpConnection]:
     """Connect to an XMPP server over TCP for the length of an `async with` block, and yield the connection.
 
     Args:
@@ -114,7 +114,7 @@ def _opening(url: str) -> Iterator[None]:
 class _OfferingXmpp(ssl.SSLContext):
     # The settings `shared`, with the ALPN by which a port that also serves HTTPS recognises XMPP (XEP-0368).
 
-    def __new__(cls, shared: ssl.SSLContext) -> "_OfferingXmpp":
+    def __new__(cls, shared: ssl.SSLContext) -> _OfferingXmpp:
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
     def __init__(self, shared: ssl.SSLContext) -> None:
@@ -334,7 +334,7 @@ class TcpConnection:
                         await self._has_ended.wait()
                     while self._has_ended is None and await self._stream.receive_some():
                         pass
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         finally:
             self._is_over = True

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from secrets import token_hex
-from typing import Protocol, TypeVar
+from typing import Protocol
 from xml.etree.ElementTree import Element
 from xml.sax.saxutils import escape, quoteattr
 
@@ -96,7 +96,6 @@ OnStanza = Callable[[Element, Arrival], Receipt | None]
 """Handles one incoming message or presence without waiting, and returns its receipt if it has a heartbeat. It
 may raise SessionEnded.
 """
-T = TypeVar("T")
 
 
 class XmlTooLarge(ValueError):
@@ -299,7 +298,7 @@ class XmppLogin:
             raise NoAccount
         raise LoginFailure(f"{self._url} refused the test client: {explained(answer)}", condition(answer))
 
-    async def bind(self, resumable: bool = True) -> "XmlStream":
+    async def bind(self, resumable: bool = True) -> XmlStream:
         """Start a new XMPP session of this account, and return it as an `XmlStream`.
 
         If it is `resumable` and the connection breaks, the server keeps the session for some seconds, so that
@@ -319,7 +318,7 @@ class XmppLogin:
         previous = enabled.get("id", "") if enabled.get("resume") in ("true", "1") else ""
         return XmlStream(self._websocket, self._id, LostStream(previous, jid, 0, 0))
 
-    async def resume(self, lost: LostStream) -> "XmlStream | None":
+    async def resume(self, lost: LostStream) -> XmlStream | None:
         """Resume the XMPP session `lost`, whose connection broke, on this new connection.
 
         Returns the session as an `XmlStream`, or None if the server no longer has it.

@@ -41,7 +41,7 @@ class Pod(NamedTuple):
     port: int = 0
     """The port at which it listens, or 0 for that of the shard's URL."""
 
-    def is_same(self, other: "Pod") -> bool:
+    def is_same(self, other: Pod) -> bool:
         return (self.name, self.uid) == (other.name, other.uid)
 
 

@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from math import inf
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import cast
 
 import httpx
 import msgspec
@@ -41,8 +41,6 @@ PAUSE_MAX_S = 30.0
 """The longest pause that the API server can ask for with `Retry-After`."""
 
 MESSAGE_CHARS_MAX = 200
-
-Decoded = TypeVar("Decoded")
 
 
 class WrongSetup(SourceFailed):
@@ -163,7 +161,7 @@ class SliceApi:
     ) -> None:
         assert isinstance(response.stream, httpx.AsyncByteStream)
         unread = bytearray()
-        async with aclosing(cast(AsyncGenerator[bytes, None], aiter(response.stream))) as parts:
+        async with aclosing(cast(AsyncGenerator[bytes], aiter(response.stream))) as parts:
             async for part in parts:
                 unread += part
                 self._check_size(unread)
@@ -222,11 +220,11 @@ class SliceApi:
         return f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
 
     def _tls(self) -> ssl.SSLContext:
-        # From Python 3.13 on, `create_default_context` rejects the CA certificates of many older clusters.
+        # By default, `create_default_context` rejects the CA certificates of many older clusters.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         try:
             context.load_verify_locations(cadata=self._read_file("ca.crt"))
-        except (ssl.SSLError, ValueError):
+        except ssl.SSLError, ValueError:
             raise self._failure(f"{SERVICE_ACCOUNT / 'ca.crt'} has no certificate") from None
         return context
 
@@ -242,7 +240,7 @@ class SliceApi:
 
     # --- errors --------------------------------------------------------------------------------------------
 
-    def _decode(self, body: bytes | bytearray | Raw, kind: type[Decoded]) -> Decoded:
+    def _decode[Decoded](self, body: bytes | bytearray | Raw, kind: type[Decoded]) -> Decoded:
         self._check_size(body)
         try:
             return msgspec.json.decode(body, type=kind)

@@ -44,7 +44,7 @@ class WayInDriver(DriverWrapper):
         return self._attach_at_way_in(canary) if canary.is_at_way_in else self._driver.attach(canary)
 
     @asynccontextmanager
-    async def _attach_at_way_in(self, canary: Canary) -> AsyncIterator["_WayInSession"]:
+    async def _attach_at_way_in(self, canary: Canary) -> AsyncIterator[_WayInSession]:
         async with AsyncExitStack() as stack:
             with _sparing_other_tests(Unreachable):
                 session = await stack.enter_async_context(self._unrouted.attach(canary))

@@ -18,7 +18,7 @@ class DriverWrapper(ABC):
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
         # The driver's methods are copied to attributes, because `isinstance` with a protocol ignores
-        # `__getattr__` from Python 3.12 on.
+        # `__getattr__`.
         for name in dir(driver):
             is_passed_on = not name.startswith("_") and not hasattr(type(self), name)
             if is_passed_on and callable(method := getattr(driver, name, None)):

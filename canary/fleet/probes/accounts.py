@@ -180,7 +180,7 @@ class AccountTests:
                 return await self._send_and_receive(user, began_at)
             async with user.lock, user.session():
                 return await self._send_and_receive(user, began_at)
-        except (NotJudged, FunctionOff):
+        except NotJudged, FunctionOff:
             return _unjudged(user, began_at)
         except DriverError as error:
             return _result(user, began_at, can_send=False, can_receive=False, error=str(error))

@@ -172,7 +172,7 @@ class ProbeBatch:
                 return True
             except FunctionOff:
                 return True  # the chat does not permit this action, so no later attempt would succeed
-            except (DriverError, NotJudged):
+            except DriverError, NotJudged:
                 if not chat.is_held(user.canary, action):
                     break  # only the pause of a rate limit is worth another attempt
         return False

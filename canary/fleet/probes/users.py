@@ -129,7 +129,7 @@ class ProbeUser:
                 self._note_ended("the agent has closed it")
             reading.cancel_scope.cancel()
 
-    async def can_connect_at_entry_of(self, host: "ProbeUser") -> bool:
+    async def can_connect_at_entry_of(self, host: ProbeUser) -> bool:
         """Return True if this account can open a session at the address of `host`. It is closed at once."""
         guest = structs.replace(host.canary, name=self.name)
         try:
@@ -138,7 +138,7 @@ class ProbeUser:
                 self._chat.driver.attach_probe(guest, self._channels, None),
             ):
                 return True
-        except (DriverError, NotJudged):
+        except DriverError, NotJudged:
             return False
 
     async def _read(self, session: ProbeSession) -> None:
@@ -212,7 +212,7 @@ class ProbeUser:
     def replace_session(self) -> None:
         self._session_scope.cancel()
 
-    def adopt_node(self, neighbour: "ProbeUser") -> None:
+    def adopt_node(self, neighbour: ProbeUser) -> None:
         """Take the node's own name and build from a user with a session at the same address.
 
         Behind a load balancer, the address does not show the node. A user that has or keeps a session gets

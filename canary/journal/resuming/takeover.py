@@ -9,7 +9,6 @@ gets the records first.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -60,9 +59,6 @@ SHARD_GONE = "their shard is no longer in the configuration"
 
 TRIAL_STEPS = 4
 """How often the judge of a trial is advanced until the resumed heartbeats are settled."""
-
-T = TypeVar("T")
-Fault = TypeVar("Fault", Blind, ClockWrong)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +151,7 @@ class _TakeoverReader:
         self._delivery_plan = DeliveryPlan.of(plan.config, plan.canaries, plan.remote_senders)
         self._setup = Setup.of(plan)
 
-    def attempt(self, subject: str, step: Callable[[], T], otherwise: T) -> T:
+    def attempt[T](self, subject: str, step: Callable[[], T], otherwise: T) -> T:
         """Return the result of a step, or `otherwise` if it fails.
 
         A damaged file is replaced, and the step is repeated.
@@ -191,7 +187,7 @@ class _TakeoverReader:
             if abs(closed.heartbeat.due_wall - self._now_wall) <= FAILED_BACK_S
         ]
 
-    def own_fault(self, kind: type[Fault]) -> Fault | None:
+    def own_fault[Fault: (Blind, ClockWrong)](self, kind: type[Fault]) -> Fault | None:
         """Return the fault of this kind with which the run before has stopped."""
         last = self._journal.last_transition(kind, self._journal.newest_transition())
         stored: object = None if last is None else transition_on_wall(last.event, -self._offset_s)
@@ -313,7 +309,7 @@ class _TakeoverReader:
             watch.next_deadline()
 
 
-def _separate_failing(
+def _separate_failing[T](
     records: Sequence[T], trial: Callable[[Sequence[T]], None]
 ) -> tuple[list[T], list[tuple[T, str]]]:
     """Return the records with which `trial` raises nothing, and the others, each with the text of its error.

@@ -8,7 +8,6 @@ stored, but no sum contains them, so their time counts as not watched.
 
 import sqlite3
 from collections.abc import Callable
-from typing import TypeVarTuple
 
 from canary.journal.database import JournalDamaged, JournalError, JournalUnwritable
 
@@ -21,13 +20,11 @@ FAILURES_MAX = 3
 RECOVERED_AFTER_STEPS = 300
 """After so many steps without a failure, the earlier failures no longer count."""
 
-Arguments = TypeVarTuple("Arguments")
-
 
 class SumsFailed(Exception):
     """Raised to roll back a transaction in which the sums have failed."""
 
-    def __init__(self, guard: "SumsGuard", bug: Exception) -> None:
+    def __init__(self, guard: SumsGuard, bug: Exception) -> None:
         super().__init__(guard.part)
         self.guard, self.bug = guard, bug
 
@@ -65,7 +62,7 @@ class SumsGuard:
         """True until the first step has ended. That step counts the rows that an earlier run has left."""
         return not self._has_run
 
-    def run(self, step: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
+    def run[*Arguments](self, step: Callable[[*Arguments], None], *arguments: *Arguments) -> None:
         """Call `step(*arguments)`, unless the sums pause.
 
         Errors of the disk pass; any other one is raised as SumsFailed.
@@ -79,7 +76,7 @@ class SumsGuard:
             if self._can_repair():
                 raise
             raise SumsFailed(self, damage) from damage
-        except (JournalError, JournalUnwritable, sqlite3.DatabaseError, OSError):
+        except JournalError, JournalUnwritable, sqlite3.DatabaseError, OSError:
             raise
         except Exception as bug:
             raise SumsFailed(self, bug) from bug

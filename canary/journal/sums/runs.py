@@ -47,7 +47,7 @@ class Setup(Struct, frozen=True):
     recurring: tuple[RecurringMaintenance, ...] = ()
 
     @classmethod
-    def of(cls, plan: Plan) -> "Setup":
+    def of(cls, plan: Plan) -> Setup:
         config = plan.config
         own = {
             WatchedFunction(canary.shard, TEXT, canary.region) for canary in plan.canaries if canary.member

@@ -4,15 +4,13 @@ The records are part of the file format. They are stored as arrays, so new field
 """
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import Struct, field
 
 from canary.events import Availability
 from canary.functions import TEXT
 from canary.journal.clock.history import Stretch as Stretch
-
-K = TypeVar("K")
 
 _NO_DELIVERIES = Availability()
 
@@ -105,7 +103,7 @@ class Sum(Struct, array_like=True, gc=False):
             every.unwatched - extra.unwatched,
         )
 
-    def add(self, other: "Sum") -> None:
+    def add(self, other: Sum) -> None:
         """Add the counts of another sum to this one."""
         self.deliveries += other.deliveries
         for minute, deliveries in other.minutes.items():
@@ -145,7 +143,7 @@ def _averaged(down: Iterable[Down]) -> list[Down]:
     return result
 
 
-def add_counts(counts: dict[K, int], more: Mapping[K, int]) -> None:
+def add_counts[K](counts: dict[K, int], more: Mapping[K, int]) -> None:
     """Add `more` to `counts`. A count that becomes zero is removed."""
     for name, number in more.items():
         if total := counts.get(name, 0) + number:

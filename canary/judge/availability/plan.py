@@ -44,7 +44,7 @@ class DeliveryPlan(Struct, frozen=True):
     @classmethod
     def of(
         cls, config: Config, canaries: Sequence[Canary], remote_senders: Sequence[Canary] = ()
-    ) -> "DeliveryPlan":
+    ) -> DeliveryPlan:
         members = tuple(
             Member(canary.name, canary.shard, canary.region) for canary in canaries if canary.member
         )
@@ -76,7 +76,7 @@ class DeliveryPlan(Struct, frozen=True):
             at_way_in,
         )
 
-    def on(self, shard: str) -> "DeliveryPlan":
+    def on(self, shard: str) -> DeliveryPlan:
         """Return the plan with the period and the deadline of one shard. All other times stay the same."""
         if shard not in self.faster:
             return self

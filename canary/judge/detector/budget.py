@@ -126,7 +126,7 @@ class Budget:
             part = weight * (0.5 if singles and pooled else 1.0)
             self._shares[kind] = part / max(singles, 1), part / max(pooled, 1)
 
-    def redivided(self, routes: Sequence[Route], new_routes: Sequence[Route]) -> "Budget":
+    def redivided(self, routes: Sequence[Route], new_routes: Sequence[Route]) -> Budget:
         """Return a budget that divides the share of the shard with `routes` among its `new_routes`."""
         return Budget(self._detection, [new_routes], self.totals(routes))
 

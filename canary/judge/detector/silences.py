@@ -25,7 +25,7 @@ class Silences:
 
     __slots__ = ("_counts", "_prior", "_total")
 
-    def __init__(self, prior: "Silences | None") -> None:
+    def __init__(self, prior: Silences | None) -> None:
         self._prior = prior
         # Not a list, which would spread its numbers over the memory: each arrival is counted here. Two bytes
         # hold SAMPLES_MAX.

@@ -141,7 +141,9 @@ class SimulatedLoss:
             shortfall = 0.0  # the evidence that does not count yet after this silence
             for group in losing:
                 shortfall += (
-                    self._weights[group] * sum(map(mul, scores[group], discounts[group])) / len(LOSSES)
+                    self._weights[group]
+                    * sum(map(mul, scores[group], discounts[group], strict=True))
+                    / len(LOSSES)
                 )
                 if shortfall > surplus:
                     break

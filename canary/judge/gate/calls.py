@@ -80,7 +80,7 @@ class CallTest:
     def is_in_doubt(self) -> bool:
         return self._test.is_loss_likelier or self.evidence >= BOUND
 
-    def is_sound_beside(self, failing: "CallTest") -> bool:
+    def is_sound_beside(self, failing: CallTest) -> bool:
         """Return True if these calls work, and are so many that the failure rate of `failing` would show."""
         expected_failures = self.rate.total * failing.rate.share
         return not self.is_in_doubt and expected_failures >= FAILURES_EXPECTED

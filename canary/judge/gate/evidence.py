@@ -123,7 +123,7 @@ class LossTest:
         self._log_evidence_for += self._missed_weight - self._clean_weight
         self.missed += 1
 
-    def evidence(self, open_: "OpenResults") -> float:
+    def evidence(self, open_: OpenResults) -> float:
         """Return the evidence of loss, which is 1 at the start. Open messages count as in `rate`."""
         bets = self._bets
         for result in self._known(open_):
@@ -142,7 +142,7 @@ class LossTest:
         """True if the results so far fit the share to exclude better than the tolerated share."""
         return self._log_evidence_for < 0
 
-    def rate(self, open_: "OpenResults") -> Rate:
+    def rate(self, open_: OpenResults) -> Rate:
         """Return the number of lost messages and the number of all messages.
 
         `open_` has the messages that are still on their way. Such a message counts as lost once one
@@ -152,7 +152,7 @@ class LossTest:
         missing = [result for result in known if result.missing]
         return Rate(self.missed + len(missing), self.messages + len(known))
 
-    def _known(self, open_: "OpenResults") -> list[MessageResult]:
+    def _known(self, open_: OpenResults) -> list[MessageResult]:
         """Return the results in this test that open messages have already."""
         known = []
         for results in open_:

@@ -19,14 +19,12 @@ A share stands for all shards of the combined record, so it is left out if it wa
 
 from collections.abc import Callable, Iterable, Sequence, Set
 from itertools import chain, zip_longest
-from typing import TypeVar
 
 from msgspec.structs import replace
 
 from canary.events import (
     GRAVITY,
     UNACCEPTED,
-    AnyRecord,
     Conjunction,
     Deploy,
     FailingUsers,
@@ -46,8 +44,6 @@ from canary.judge.incident.course.phases import with_course
 from canary.judge.place.network import common_evidence
 from canary.judge.place.scope import PROPERTIES, node_names
 from canary.judge.share.sums import combined_results
-
-T = TypeVar("T")
 
 SAME_PAGE_S = 60.0
 """Onsets at two agents within this time make one page. A later and graver failure is an escalation."""
@@ -169,7 +165,7 @@ def combined(records: Sequence[Incident]) -> Incident:
     )
 
 
-def _present(records: Sequence[AnyRecord]) -> Sequence[AnyRecord]:
+def _present[Record: FailureRecord](records: Sequence[Record]) -> Sequence[Record]:
     """Return the records that describe the present.
 
     These are the ones in which tests still fail. Without any, they are the paused ones, whose recovery is not
@@ -308,7 +304,7 @@ def _common_outages(records: Sequence[FailureRecord]) -> tuple[Outage, ...]:
     return tuple(outage for outage in smallest.values() if outage.down or outage.shard not in reached)
 
 
-def _union(lists: Iterable[Iterable[T]]) -> tuple[T, ...]:
+def _union[T](lists: Iterable[Iterable[T]]) -> tuple[T, ...]:
     return tuple(dict.fromkeys(chain.from_iterable(lists)))
 
 
@@ -316,7 +312,7 @@ def _all_nodes(lists: Iterable[Iterable[str]]) -> tuple[str, ...]:
     return tuple(sorted(_union(lists)))
 
 
-def _in_turn(lists: Sequence[Sequence[T]]) -> tuple[T, ...]:
+def _in_turn[T](lists: Sequence[Sequence[T]]) -> tuple[T, ...]:
     # The first of each, then the second of each: a reader who sees only a few gets one of each agent.
     interleaved = _union(zip_longest(*lists))
     return tuple(item for item in interleaved if item is not None)

@@ -101,7 +101,7 @@ class Escalation(Struct, frozen=True, gc=False):
     """The shares since the last page, as far back as `FAR_MORE_S` needs."""
 
     @staticmethod
-    def at_first_page(failure: FailureRecord, wall_offset_s: float) -> "Escalation":
+    def at_first_page(failure: FailureRecord, wall_offset_s: float) -> Escalation:
         """Return the state of a new failure, or of one of an earlier run. The last page covers its harm."""
         down = frozenset(failure.down_shards).union(*(episode.down_shards for episode in failure.episodes))
         harm = Harm(failure.severity, down)

@@ -14,7 +14,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import AnyRecord, Conjunction, Incident, NodeRollout, Rate, Rule
+from canary.events import Conjunction, FailureRecord, Incident, NodeRollout, Rate, Rule
 from canary.judge.incident.combine_records import combined
 from canary.judge.incident.course.phases import as_resolved
 
@@ -78,7 +78,7 @@ def _end_wall(incident: Incident) -> float:
     return incident.resolved_wall or inf
 
 
-def without_other_shards(failure: AnyRecord, shards: Collection[str]) -> AnyRecord:
+def without_other_shards[Record: FailureRecord](failure: Record, shards: Collection[str]) -> Record:
     """Return a record that names no other shards. Its times and rates remain those of all.
 
     That is all that is possible without the records of `by_shard`.

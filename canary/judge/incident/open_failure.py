@@ -133,7 +133,7 @@ class OpenFailure:
 
     # --- changes of the record
 
-    def add_alarm(self, alarm: Alarm, others: Sequence["OpenFailure"]) -> None:
+    def add_alarm(self, alarm: Alarm, others: Sequence[OpenFailure]) -> None:
         """Add an alarm. The trials since its onset count, except at the places of the `others`."""
         shared = self.tests.shared
         if alarm.kind not in self.tallies:
@@ -149,7 +149,7 @@ class OpenFailure:
         self.tallies[tally.alarm] = tally
         self.answers = replace(self.answers, symptoms={**self.answers.symptoms, tally.alarm: symptom})
 
-    def exclude(self, other: "OpenFailure", kind: Kind, keeps: bool) -> None:
+    def exclude(self, other: OpenFailure, kind: Kind, keeps: bool) -> None:
         """Stop counting one kind of trials at the places of `other`, so that no failure is counted twice.
 
         Where the places of the two overlap, the trials count here if `keeps` is True.
@@ -162,7 +162,7 @@ class OpenFailure:
             routes = tally.deciding.routes - (failed_before - tally.counts.failed_routes())
             tally.deciding = replace(tally.deciding, routes=routes)
 
-    def cede(self, fault: Fault, other: "OpenFailure") -> None:
+    def cede(self, fault: Fault, other: OpenFailure) -> None:
         """Let the trials of a fault count in `other` alone, which has got its alarms."""
         tally = self.tallies[fault.kind]
         self.exclude(other, fault.kind, keeps=True)

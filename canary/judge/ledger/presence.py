@@ -63,7 +63,7 @@ class Presence(Struct, eq=False):
     """True if its last session ended at the age at which all do (`equal_ages.py`)."""
 
     @classmethod
-    def of(cls, canary: Canary) -> "Presence":
+    def of(cls, canary: Canary) -> Presence:
         nowhere = End(canary.region, canary.node or UNKNOWN, UNKNOWN, canary.name)
         return cls(canary, Route(canary.name, canary.name), nowhere, nowhere, nowhere)
 

@@ -53,7 +53,7 @@ class FailureStreak(NamedTuple):
     earlier: int = 0
     """The failures in earlier runs of the agent. `number` has only those of this run."""
 
-    def after(self, failure: Tried, gap_s: float) -> "FailureStreak":
+    def after(self, failure: Tried, gap_s: float) -> FailureStreak:
         """Return the streak with a further failure. One that begins over `gap_s` later begins a new one."""
         if self.number and failure.began_at > self.last_at + gap_s:
             return FailureStreak(failure.at, failure.at, 1)

@@ -67,7 +67,7 @@ class SenderRoutes(Struct, eq=False):
     to_outsiders: tuple[Route, ...]
     is_remote: bool
     """The canary runs in another agent."""
-    _newest_sent_at: "dict[str, array[float]]" = {}
+    _newest_sent_at: dict[str, array[float]] = {}
     """By channel. msgspec gives each instance its own dict."""
     _labelled: tuple[LabelledRoutes, ...] = ()
     """One for each node that has accepted a heartbeat since the last change of a session, newest first."""
@@ -78,7 +78,7 @@ class SenderRoutes(Struct, eq=False):
             return Route(self.presence.canary.name, receiver)
         return self.routes[place]
 
-    def newest_sent_at(self, channel: str) -> "array[float]":
+    def newest_sent_at(self, channel: str) -> array[float]:
         """Return for each route the latest sending time among its arrivals in `channel`, or -inf.
 
         The caller updates the times.
@@ -138,7 +138,7 @@ def _reused(old: tuple[Labels, ...], new: tuple[Labels, ...]) -> tuple[Labels, .
     for old_labels, new_labels in zip(old, new, strict=True):
         is_same = old_labels.receiver is new_labels.receiver and old_labels == new_labels
         merged.append(old_labels if is_same else new_labels)
-    if all(map(is_, old, merged)):
+    if all(map(is_, old, merged, strict=True)):
         return old
     return tuple(merged)
 

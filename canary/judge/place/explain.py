@@ -161,7 +161,7 @@ class CellTable:
         self._price = log(max(len(self._extensions), 1))
         """What each literal takes from the score of a conjunction."""
 
-    def without(self, extension: int) -> "CellTable":
+    def without(self, extension: int) -> CellTable:
         return CellTable(self.counts, self._searched & ~extension, self._tolerated_loss)
 
     def best(self) -> int | None:

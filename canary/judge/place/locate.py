@@ -246,7 +246,7 @@ def _scope_of_present(
             found = places.shown_part(places.with_shown_properties(found, cells, steady), cells, steady)
             if has_spread or fit(found) > fit(scope):
                 scope = found
-    if rule_set(scope) == rule_set(whole) and all(map(_is_unchanged, whole.rules, scope.rules)):
+    if rule_set(scope) == rule_set(whole) and all(map(_is_unchanged, whole.rules, scope.rules, strict=True)):
         return whole
     return scope.only(lambda rule: rule.inside.missed)
 

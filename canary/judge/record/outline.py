@@ -49,7 +49,7 @@ class Outline(Struct, frozen=True, gc=False):
     current: Rate
 
     @staticmethod
-    def of(failure: FailureRecord) -> "Outline":
+    def of(failure: FailureRecord) -> Outline:
         return Outline(*(getattr(failure, name) for name in Outline.__struct_fields__))
 
     @property

@@ -10,17 +10,15 @@ from collections.abc import Iterable, Sequence
 from itertools import pairwise
 from math import log, sqrt
 from statistics import fmean
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from canary.events import UNKNOWN, Rate, Tried
-
-Key = TypeVar("Key")
 
 NEARLY_ALL = 0.95
 """From this share on, a failure counts as total."""
 
 
-def rates_of(results: Iterable[tuple[Key, bool]]) -> dict[Key, Rate]:
+def rates_of[Key](results: Iterable[tuple[Key, bool]]) -> dict[Key, Rate]:
     """Return the failure rate for each key. Each result is a key, and True if its test has failed."""
     counts = Counter(results)
     rates = {}

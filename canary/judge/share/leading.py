@@ -45,7 +45,7 @@ class RowHarm(NamedTuple):
     share: float
     """The share of affected tests, plus `ALARM_LEAD` if the row has the incident's alarm."""
 
-    def ties_except_for_share(self, other: "RowHarm") -> bool:
+    def ties_except_for_share(self, other: RowHarm) -> bool:
         return self._replace(share=other.share) == other
 
 

@@ -84,7 +84,7 @@ class Rounds(NamedTuple):
     """The rounds up to this time are not counted again."""
 
     @staticmethod
-    def after(carried: Tally | None) -> "Rounds":
+    def after(carried: Tally | None) -> Rounds:
         return Rounds((carried,), 1) if carried and carried.tests else Rounds()
 
     def next_due_at(self, reading: Reading) -> float | None:
@@ -92,7 +92,7 @@ class Rounds(NamedTuple):
         from_at = max(reading.onset_at - ROUNDING_S, self.final_at)
         return None if reading.failure.has_stopped and reading.last_failure_at < from_at else from_at
 
-    def counted(self, reading: Reading, results: Sequence[Result], from_at: float) -> "Rounds":
+    def counted(self, reading: Reading, results: Sequence[Result], from_at: float) -> Rounds:
         """Return these with the whole rounds from `from_at` on, in place of those that are not final.
 
         They end with the last failure, or where some tests still lack their result.
@@ -116,11 +116,11 @@ class Rounds(NamedTuple):
         final_at = from_at + final_rounds * round_s if final_rounds > 0 else self.final_at
         return Rounds(_with_old_rounds_summed(tallies, final_at), self.carried_count, final_at)
 
-    def until_last_failure(self, reading: Reading) -> "Rounds":
+    def until_last_failure(self, reading: Reading) -> Rounds:
         """Return the rounds that describe the failure. Later ones may have failures of another incident."""
         return self._until(reading.last_failure_at + reading.round_s)
 
-    def _until(self, at: float) -> "Rounds":
+    def _until(self, at: float) -> Rounds:
         count = len(self.tallies)
         while count > self.carried_count and self.tallies[count - 1].until_at > at:
             count -= 1

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
-from typing import TypeVar
 
 from canary.events import (
     FAILED,
@@ -37,10 +36,8 @@ from canary.judge.spotcheck.latency import LatencyLimit
 from canary.judge.spotcheck.result import JUDGED, SpotCheckResult
 from canary.probe_plan import ProbeGroup
 
-E = TypeVar("E")
 
-
-def of_type(events: Iterable[Event], kind: type[E]) -> list[E]:
+def of_type[E](events: Iterable[Event], kind: type[E]) -> list[E]:
     return [event for event in events if isinstance(event, kind)]
 
 

@@ -129,7 +129,7 @@ class HttpSender:
         try:
             with trio.fail_after(ATTEMPT_S):
                 return await self._send(request, proxy)
-        except (trio.TooSlowError, httpx.TimeoutException):
+        except trio.TooSlowError, httpx.TimeoutException:
             return AttemptResult("retry", f"no answer within {ATTEMPT_S:.0f} s")
         except httpx.ConnectError as error:
             if any(isinstance(cause, ssl.SSLError) for cause in causes(error)):
@@ -205,7 +205,7 @@ def json_refusal_in(body: bytes) -> str:
     """Return a reason if a JSON body reports an error, such as `{"ok": false}`, else an empty string."""
     try:
         answer = msgspec.json.decode(body, type=dict[str, object])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return ""
     is_refused = answer.get("ok") is False or answer.get("success") is False
     if not is_refused and answer.get("status") not in ("error", "invalid event", "throttle exceeded"):

@@ -184,7 +184,7 @@ class Notification:
         return self.incident is not None and self.incident.recovering is not None
 
     @property
-    def parts(self) -> tuple["NotifiedPart", ...]:
+    def parts(self) -> tuple[NotifiedPart, ...]:
         """The functions that fail. At the end, all that have failed."""
         if self.incident is None or not self.incident.parts:
             return (NotifiedPart(self.function, self.kind, self.is_ticket, self.shards),)
@@ -265,7 +265,7 @@ class Notification:
         """All that follows the summary, as plain text."""
         return [*self.above, *(self.brief.row_lines if self.brief else ()), *self.below]
 
-    def showing(self, brief: Briefing, news: str = "", remarks: Sequence[str] = ()) -> "Notification":
+    def showing(self, brief: Briefing, news: str = "", remarks: Sequence[str] = ()) -> Notification:
         """Return this notification with these texts. A long description is cut before its next step."""
         description = one_line(sentences(news, brief.body, *remarks))
         if len(description) > TEXT_MAX:
@@ -282,13 +282,13 @@ class Notification:
             remarks=tuple(remarks),
         )
 
-    def with_remark(self, remark: str) -> "Notification":
+    def with_remark(self, remark: str) -> Notification:
         if self.brief:
             return self.showing(self.brief, self.news, (*self.remarks, remark))
         description = clipped(self.description, TEXT_MAX - len(remark) - 2).removesuffix(".")
         return replace(self, description=f"{description}. {remark}")
 
-    def as_later_message(self, news: str) -> "Notification":
+    def as_later_message(self, news: str) -> Notification:
         """Return this notification for a reader of the earlier ones about its failure."""
         if self.brief is None:
             return self
@@ -297,14 +297,14 @@ class Notification:
         remarks = [one for one in self.remarks if one != self.trace_command]
         return replace(self.showing(short, news, remarks), trace_command="")
 
-    def without_links(self) -> "Notification":
+    def without_links(self) -> Notification:
         """Return this notification with the command for an example trace, in place of links to traces."""
         if self.trace_command in self.remarks or not (self.trace_command or self.traces):
             return self
         unlinked = replace(self, traces=(), jaeger=JaegerLinks())
         return unlinked.with_remark(self.trace_command) if self.trace_command else unlinked
 
-    def as_plain(self) -> "Notification":
+    def as_plain(self) -> Notification:
         """Return this notification as two short lines of ASCII text, without links and markup."""
         return replace(
             self,
@@ -319,20 +319,20 @@ class Notification:
             origin=replace(self.origin, live_page=""),
         )
 
-    def as_replaced(self) -> "Notification":
+    def as_replaced(self) -> Notification:
         """Return the end of an earlier alert about this failure, which must not read like a repair."""
         if self.over:
             return self
         return replace(self, summary=clipped(f"continues as: {self.summary}"), resolved_wall=self.at_wall)
 
-    def reads_like(self, other: "Notification") -> bool:
+    def reads_like(self, other: Notification) -> bool:
         """Return True if this notification contains nothing new for a person who has read the other one.
 
         Different failure rates do not count as new.
         """
         return self._gist() == other._gist()
 
-    def is_urgent_after(self, earlier: "Notification | None") -> bool:
+    def is_urgent_after(self, earlier: Notification | None) -> bool:
         """Return True if it goes before the other notifications that wait, for a reader of `earlier`."""
         if self.over or self.is_ticket or self.is_recovering:
             return False

@@ -28,7 +28,7 @@ from functools import partial
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import TypeVar, cast
+from typing import cast
 
 import trio
 
@@ -82,8 +82,6 @@ ABSENCE_CHECK_S = 1.0
 
 EARLIER_ALERTS_S = 20.0
 """How long a scheduled run tries to resolve the alerts of runs with other journals."""
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -419,7 +417,7 @@ class _Notifier:
                     recipient.given_up -= given_up
         return all_saved
 
-    async def _blocking(self, call: Callable[..., T], *arguments: object) -> T:
+    async def _blocking[T](self, call: Callable[..., T], *arguments: object) -> T:
         return await trio.to_thread.run_sync(call, *arguments, limiter=self._thread)
 
 

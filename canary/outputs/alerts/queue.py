@@ -40,7 +40,7 @@ class DueNotification:
     is_plain: bool = False
     """True if the destination has refused the full message, so that this one must have no formatting."""
 
-    def without_links(self) -> "DueNotification":
+    def without_links(self) -> DueNotification:
         """Return this with commands in place of links to traces."""
         return replace(
             self,

@@ -13,7 +13,7 @@ from functools import partial
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,8 +26,6 @@ from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
 from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
 from canary.outputs.alerts.queue import Refresh
-
-T = TypeVar("T")
 
 NOTIFIED = (IncidentChanged, Blind, ClockWrong)
 
@@ -134,7 +132,7 @@ class StoredAlerts:
             self._reserve.write(unsaved)
         return not unsaved
 
-    def _read(self, what: str, read: Callable[[], T], otherwise: T) -> T:
+    def _read[T](self, what: str, read: Callable[[], T], otherwise: T) -> T:
         try:
             return read()
         except (JournalError, msgspec.ValidationError) as error:

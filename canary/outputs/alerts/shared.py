@@ -59,7 +59,7 @@ def read_open_alerts(answer: bytes) -> list[ListedAlert] | None:
     """Return the alerts in an answer to `GET /api/v2/alerts`, or None for other answers."""
     try:
         return msgspec.json.decode(answer, type=list[ListedAlert])
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None
 
 

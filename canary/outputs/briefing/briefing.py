@@ -112,7 +112,7 @@ class Briefing(Struct, frozen=True, kw_only=True):
     def text(self) -> str:
         return sentences(f"{self.headline}.", self.body)
 
-    def shortened(self) -> "Briefing":
+    def shortened(self) -> Briefing:
         """Return it for a reader of the earlier messages. Of a failure that is over, only the end remains."""
         if self.phase in (Phase.FAILING, Phase.PAUSED):
             return self

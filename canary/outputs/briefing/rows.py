@@ -77,7 +77,7 @@ class Lookups(NamedTuple):
     """True if reads have missed messages since the clients fell into groups, which may have own stores."""
 
     @classmethod
-    def of(cls, incident: Incident) -> "Lookups":
+    def of(cls, incident: Incident) -> Lookups:
         # A message that is still searched counts as not found. Otherwise lost messages could read as stored.
         rate = Rate(incident.stored.missed + incident.unfound, incident.stored.total + incident.unfound)
         pattern = incident.pattern

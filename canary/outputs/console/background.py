@@ -67,7 +67,7 @@ def _descriptor(stream: TextIO) -> int | None:
     try:
         stream.flush()
         return stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

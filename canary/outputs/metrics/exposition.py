@@ -131,7 +131,7 @@ def _lines(family: Family, common: list[str], is_open: bool) -> Iterator[str]:
     yield f"# HELP {family_name} {_escaped(instrument.meaning, quoted=is_open)}\n"
     yield f"# TYPE {family_name} {instrument.form.value}\n"
     for values, value in points:
-        labels = ",".join([*common, *map(_label_text, instrument.labels, values)])
+        labels = ",".join([*common, *map(_label_text, instrument.labels, values, strict=True)])
         if isinstance(value, Histogram):
             for bound, count, exemplar in classic_buckets(value):
                 text = _exemplar_text(exemplar) if exemplar and is_open else ""

@@ -39,11 +39,11 @@ class Claim(Struct, frozen=True, kw_only=True):
     """True if the headline states that the chat is down."""
     has_no_session: bool
     """True if no test client is connected. The chat counts as down some seconds later."""
-    parts: tuple["Claim", ...]
+    parts: tuple[Claim, ...]
     """The claim about each function, if there are several."""
 
     @property
-    def by_function(self) -> tuple["Claim", ...]:
+    def by_function(self) -> tuple[Claim, ...]:
         return self.parts or (self,)
 
     @property

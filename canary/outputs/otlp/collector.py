@@ -17,7 +17,7 @@ from enum import Enum, auto
 from importlib import import_module
 from itertools import accumulate
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import httpx
 import trio
@@ -70,8 +70,6 @@ A collector that refuses one span of a batch causes about 20 requests, because t
 span is found. One that refuses everything would cause 2,000 for each batch.
 """
 
-T = TypeVar("T")
-
 
 class ExportOutcome(Enum):
     """The result of one request to a trace or metrics collector: accepted, refused or unavailable."""
@@ -123,7 +121,7 @@ def _equal_size(item: object) -> int:
     return 1
 
 
-def deliver(
+def deliver[T](
     waiting: list[Sequence[T]],
     send: Callable[[Sequence[T]], ExportAnswer],
     settled: Callable[[Sequence[T], ExportAnswer], None],
@@ -162,7 +160,7 @@ def deliver(
     return ExportAnswer()
 
 
-def halve_last(waiting: list[Sequence[T]], size: Callable[[T], int] = _equal_size) -> bool:
+def halve_last[T](waiting: list[Sequence[T]], size: Callable[[T], int] = _equal_size) -> bool:
     """Replace the last group by its two halves.
 
     Return False, and change nothing, if it has fewer than two items. `[[1, 2, 3, 4]]` becomes
@@ -428,7 +426,7 @@ class GrpcTransport:
         return ExportAnswer(ExportOutcome.REFUSED, said)
 
 
-def _open_channel(settings: OtlpSettings) -> "grpc.Channel":
+def _open_channel(settings: OtlpSettings) -> grpc.Channel:
     # Raises OSError if a TLS file cannot be read, and UnusableProxy.
     import grpc
 
@@ -469,8 +467,6 @@ _SERVICES = {
     "metrics": "opentelemetry.proto.collector.metrics.v1.MetricsService",
 }
 
-M = TypeVar("M", bound=Message)
-
 
 def _response_type(signal: str) -> type[Message]:
     package, _, service = _SERVICES[signal].rpartition(".")
@@ -479,14 +475,14 @@ def _response_type(signal: str) -> type[Message]:
     return response
 
 
-def _parse(kind: type[M], content: bytes) -> M | None:
+def _parse[M: Message](kind: type[M], content: bytes) -> M | None:
     try:
         return kind.FromString(content)
     except DecodeError:
         return None
 
 
-def _reply(kind: type[M], media_type: str, content: bytes) -> M | None:
+def _reply[M: Message](kind: type[M], media_type: str, content: bytes) -> M | None:
     """Return the message in the body of a successful answer, or None if it has none of OTLP.
 
     Receivers keep to the specification only in part: VictoriaTraces and Prometheus send no body and no type.
@@ -495,7 +491,7 @@ def _reply(kind: type[M], media_type: str, content: bytes) -> M | None:
         return _parse(kind, content)
     try:
         reply = json_format.Parse(content, kind(), ignore_unknown_fields=True)
-    except (json_format.ParseError, UnicodeError):
+    except json_format.ParseError, UnicodeError:
         return None
     return reply if reply.ListFields() or content.strip() == b"{}" else None
 

@@ -79,7 +79,7 @@ class PageSite:
     update_s: float = field(default=UPDATE_S, kw_only=True)
     open_process: Callable[..., PageProcess] = field(default=PageProcess, kw_only=True)
     _process: PageProcess = field(init=False)
-    _updates: Mapping[str, "_Updates"] = field(init=False)
+    _updates: Mapping[str, _Updates] = field(init=False)
 
     def __post_init__(self) -> None:
         self._process = self.open_process(self.journal, self.say, self.peers)
@@ -113,7 +113,7 @@ class PageSite:
                 raise PageBug
         return response
 
-    def _parts_of(self, span: str) -> "Callable[[], Awaitable[dict[str, str]]]":
+    def _parts_of(self, span: str) -> Callable[[], Awaitable[dict[str, str]]]:
         async def parts() -> dict[str, str]:
             response = await self._render("/parts", f"span={span}")
             return msgspec.json.decode(response.body, type=dict[str, str]) if response.status == 200 else {}

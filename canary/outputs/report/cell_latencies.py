@@ -27,7 +27,7 @@ SLICES, HEARTBEATS_OF_SLICE = 10, 200
 
 @dataclass(slots=True)
 class _Arrivals:
-    latencies_s: "array[float]" = field(default_factory=lambda: array("d"))
+    latencies_s: array[float] = field(default_factory=lambda: array("d"))
     slow_s: list[float] = field(default_factory=list)
     late_s: list[float] = field(default_factory=list)
 

@@ -58,7 +58,7 @@ class Bar(NamedTuple):
     width: float
 
     @classmethod
-    def between(cls, scale: Scale, begin_wall: float, end_wall: float) -> "Bar":
+    def between(cls, scale: Scale, begin_wall: float, end_wall: float) -> Bar:
         left = scale.percent(begin_wall)
         return cls(left, round(scale.percent(end_wall) - left, 3))
 

@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from math import ceil, inf, log
 from time import gmtime, strftime
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -46,8 +45,6 @@ from canary.outputs.slo.records import (
 from canary.outputs.slo.tally import DeliveryTally, Measurements
 from canary.outputs.slo.times import LevelSums, LevelTimes, PeriodSums
 from canary.outputs.text import DAY_S
-
-Label = TypeVar("Label", str, tuple[str, str])
 
 DAYS_MAX = 400
 """The most days that are listed. The journal keeps no older sums."""
@@ -290,7 +287,7 @@ def _count_within(latencies: LatencyHistogram, limit_s: float) -> float:
     return below + latencies.counts[border] * share_of_border
 
 
-def _latency_by(
+def _latency_by[Label: (str, tuple[str, str])](
     label: Callable[[SumKey], Label], sums: Measurements, whole: DeliveryTally, uptime: Uptime
 ) -> Iterator[tuple[Label, Latency]]:
     """Yield the latency for each value of `label`, in sorted order.

@@ -22,7 +22,7 @@ class ObjectiveResult(Word):
     NO_OBJECTIVE = "no objective"
 
     @classmethod
-    def worst(cls, results: Iterable["ObjectiveResult"]) -> "ObjectiveResult":
+    def worst(cls, results: Iterable[ObjectiveResult]) -> ObjectiveResult:
         """Return the result that counts; `NO_OBJECTIVE` if there is none."""
         return min(results, key=list(cls).index, default=cls.NO_OBJECTIVE)
 

@@ -57,7 +57,7 @@ class DeliveryTally:
         self.untimed += sum(slot_sum.latency_floors.values())
 
     @classmethod
-    def of(cls, parts: Sequence["DeliveryTally"]) -> "DeliveryTally":
+    def of(cls, parts: Sequence[DeliveryTally]) -> DeliveryTally:
         """Return the total of the parts. It may be one of them."""
         if len(parts) == 1:
             return parts[0]

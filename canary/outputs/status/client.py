@@ -99,7 +99,7 @@ async def _ask(url: str, tls: ssl.SSLContext | None, within_s: float) -> AgentAn
         problem = answer.problem
     except httpx.ProxyError as error:
         problem = f"the proxy answered {one_line(str(error))[:QUOTED_MAX]}"
-    except (trio.TooSlowError, httpx.TimeoutException):
+    except trio.TooSlowError, httpx.TimeoutException:
         problem = f"no answer within {within_s:.0f} s"
     except (httpx.HTTPError, OSError) as error:
         problem = CONNECTING.sub("", cause_text(error))
@@ -118,7 +118,7 @@ async def _read(client: httpx.AsyncClient, address: httpx.URL, shown: str) -> Ag
         if limit := exceeded_limit(status):
             return AgentAnswer(shown, problem=f"the answer is too large to be shown: it has {limit}")
         _texts_of(status)
-    except (msgspec.MsgspecError, ValueError, ArithmeticError, LookupError, OSError, RecursionError):
+    except msgspec.MsgspecError, ValueError, ArithmeticError, LookupError, OSError, RecursionError:
         return AgentAnswer(shown, problem="the answer is not that of an agent")
     return AgentAnswer(shown, status)
 
@@ -164,5 +164,5 @@ def _passwords() -> httpx.Auth | None:
     file = Path(os.path.expanduser(_netrc_path()))  # `Path.expanduser` raises for a user without a home
     try:
         return httpx.NetRCAuth(str(file)) if file.is_file() else None
-    except (NetrcParseError, OSError):
+    except NetrcParseError, OSError:
         return None

@@ -89,7 +89,7 @@ class LastMessage(Struct, frozen=True):
         """True if it is about an open incident that is no ticket."""
         return self.state is not None and not self.state.is_ticket
 
-    def shifted(self, step_s: float) -> "LastMessage":
+    def shifted(self, step_s: float) -> LastMessage:
         """Return a copy whose own times are `step_s` later."""
         since_wall = self.recovering_since_wall
         return replace(

@@ -24,7 +24,7 @@ class Deploys:
         """By shard and node, the oldest first."""
         self._position = 0
 
-    def catch_up(self, journal: Follower) -> "Deploys":
+    def catch_up(self, journal: Follower) -> Deploys:
         """Read the sessions that have opened since the last call, and return this object."""
         newest = journal.newest_transition()
         after = max(self._position, newest - LOOK_BACK_ROWS)

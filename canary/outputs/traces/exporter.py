@@ -164,7 +164,7 @@ class Exporter:
     """
 
     journal: Follower
-    collector: "Collector"
+    collector: Collector
     successes: float
     """Share of the successful heartbeats to export, 0 to 1."""
     stop: threading.Event
@@ -175,7 +175,7 @@ class Exporter:
     probe_every_s: float = field(default=PROBE_EVERY_S, kw_only=True)
     short_names: bool = field(default=False, kw_only=True)
     _failures: int = field(default=0)
-    _tracks: list["_Track"] = field(default_factory=list)
+    _tracks: list[_Track] = field(default_factory=list)
     _is_down: bool = False
     """Whether the last message said that the collector does not accept traces."""
     _retry_after_s: float = 0.0
@@ -213,7 +213,7 @@ class Exporter:
         finally:
             self._report_refusals()
 
-    def _start(self) -> list["_Track"]:
+    def _start(self) -> list[_Track]:
         # Earlier versions had one cursor for all heartbeats; the cursor for failures then starts at its
         # position.
         first = self.journal.cursor(CURSOR)
@@ -233,7 +233,7 @@ class Exporter:
             _Track(CURSOR, partial(self.journal.heartbeats_after, failed=False), others),
         ]
 
-    def _next(self, may_wait: bool) -> tuple["_Track", _Batch | None]:
+    def _next(self, may_wait: bool) -> tuple[_Track, _Batch | None]:
         # The batch is None if there is nothing to export.
         for track in self._tracks:
             if track.batch:
@@ -293,7 +293,7 @@ class Exporter:
         elif not busy:
             self.stop.wait(POLL_S)
 
-    def _export(self, track: "_Track", batch: _Batch) -> bool:
+    def _export(self, track: _Track, batch: _Batch) -> bool:
         # Returns whether the batch is done with.
         def settled(spans: Sequence[ReadableSpan], answer: ExportAnswer) -> None:
             refused = len(spans) if answer.outcome is ExportOutcome.REFUSED else answer.rejected
@@ -339,7 +339,7 @@ class Exporter:
         elif answer.outcome is ExportOutcome.UNAVAILABLE:
             self._note_down(answer)
 
-    def _save(self, track: "_Track", batch: _Batch) -> None:
+    def _save(self, track: _Track, batch: _Batch) -> None:
         # The cursor moves behind the last heartbeat whose spans are all settled. If the disk refuses, the
         # next batch saves the cursor. An exporter that starts before then sends some spans again.
         position = batch.reached(track.position)

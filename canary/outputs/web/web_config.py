@@ -161,7 +161,7 @@ class WebAccess:
         scheme, _, encoded = authorization.partition(" ")
         try:
             user, colon, password = b64decode(encoded.strip(), validate=True).decode().partition(":")
-        except (binascii.Error, UnicodeDecodeError):
+        except binascii.Error, UnicodeDecodeError:
             return False
         if scheme.lower() != "basic" or not colon:
             return False
@@ -398,7 +398,7 @@ class _Reader:
                 raise self.error("tls_server_config", problem)
             try:
                 context.load_verify_locations(cadata=self.pem(values, "client_ca").decode("ascii", "ignore"))
-            except (ssl.SSLError, ValueError):
+            except ssl.SSLError, ValueError:
                 problem = f"{_source(values, 'client_ca')} contains no certificate"
                 raise self.error("tls_server_config.client_ca_file", problem) from None
         elif "Verify" in kind:

@@ -78,7 +78,9 @@ async def test_a_session_has_its_identity_and_is_subscribed_to_every_channel(
     ]
     [asked] = server.asked("connect")
     assert asked == {"token": asked["token"], "name": "canary"}
-    claims = jwt.decode(asked["token"], shard.secret.reveal(), ["HS256"], {"verify_exp": False})
+    claims = jwt.decode(
+        asked["token"], jwt.Key.from_secret(shard.secret.reveal()), options={"verify_exp": False}
+    )
     assert claims == {"sub": canary.name, "exp": pytest.approx(odd.wall() + TOKEN_LIFE_S, abs=600)}
 
 
@@ -386,7 +388,7 @@ async def test_prepare_uses_the_first_address_that_answers(odd, driver, server, 
 
 async def test_a_refused_token_of_a_program_is_replaced(odd, server, shard, canary, tmp_path, mock_clock):
     mock_clock.rate = 1.0
-    (tmp_path / "token").write_text(jwt.encode({"sub": canary.name}, "k" * 32))
+    (tmp_path / "token").write_text(jwt.encode({"sub": canary.name}, jwt.Key.from_secret("k" * 32)))
     command = ("sh", "-c", f"echo run >> {tmp_path}/runs; cat {tmp_path}/token", "{user}")
     server.results["connect"] = lambda _: server._protocol.send_close(3500, "invalid token")
     issued = replace(shard, driver=CAPABILITIES, options={}, token_command=command)
@@ -410,7 +412,7 @@ async def test_a_token_has_the_audience_and_issuer_that_the_server_demands(odd, 
         await driver.prepare([canary])
     token = server.asked("connect")[0]["token"]
     checks = {"audience": "chat", "issuer": "canary", "options": {"verify_exp": False}}
-    assert jwt.decode(token, shard.secret.reveal(), ["HS256"], **checks)["sub"] == canary.name
+    assert jwt.decode(token, jwt.Key.from_secret(shard.secret.reveal()), **checks)["sub"] == canary.name
 
 
 async def test_a_secret_that_changes_during_a_run_signs_the_next_token(odd, server, shard, canary):
@@ -418,7 +420,9 @@ async def test_a_secret_that_changes_during_a_run_signs_the_next_token(odd, serv
 
     def connect(asked: dict) -> dict | None:
         try:
-            jwt.decode(asked["token"], servers[-1].ljust(32), ["HS256"], {"verify_exp": False})
+            jwt.decode(
+                asked["token"], jwt.Key.from_secret(servers[-1].ljust(32)), options={"verify_exp": False}
+            )
         except jwt.InvalidSignatureError:
             return server._protocol.send_close(3500, "invalid token")
         return RESULTS["connect"]

@@ -109,7 +109,7 @@ def test_any_bytes_give_parts_or_a_known_error(preset):
                     assert isinstance(part, IncomingPart)
                     assert isinstance(part.key, str)
                     assert isinstance(part.content, str) or part.meaning not in (Meaning.END, Meaning.PING)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             refused += 1
     assert refused < 1000
 

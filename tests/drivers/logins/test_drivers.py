@@ -202,7 +202,7 @@ def issued(tmp_path, autojump_clock, odd):
 
     def issue(life_s):
         claims = {"sub": CANARIES[0].name, "exp": odd.wall() + life_s}
-        (tmp_path / "token").write_text(token := jwt.encode(claims, "k" * 32))
+        (tmp_path / "token").write_text(token := jwt.encode(claims, jwt.Key.from_secret("k" * 32)))
         return token
 
     return replace(CENTRIFUGO, token_command=("cat", str(tmp_path / "token"))), issue

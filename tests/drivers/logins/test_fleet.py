@@ -203,7 +203,7 @@ async def failed_calls(odd, beat, chat, call, is_broken=False):
                 else:
                     async with driver.attach(ONE):
                         pass
-            except (AttachError, LookFailed):
+            except AttachError, LookFailed:
                 failures += 1
             await trio.sleep(20)
     return failures

@@ -66,7 +66,10 @@ async def test_tokens_are_signed_with_the_present_secret_after_a_refusal(network
     secrets.reverse()
     tokens.renew(old, 43)
     options = {"verify_exp": False, "verify_iat": False}
-    assert jwt.decode(tokens.user(canary.name), secrets[0], ["HS256"], options)["user_id"] == canary.name
+    assert (
+        jwt.decode(tokens.user(canary.name), jwt.Key.from_secret(secrets[0]), options=options)["user_id"]
+        == canary.name
+    )
 
 
 async def test_a_new_token_is_dated_back_if_the_clock_of_the_chat_is_a_little_slow(
@@ -133,7 +136,7 @@ async def test_a_send_does_not_wait_for_the_renewal_of_a_token_that_is_still_val
     odd, shard, canary, beat, tmp_path
 ):
     """The delay would count as the chat's. A lookup renews the token."""
-    heartbeat, token = beat(canary), jwt.encode({"user_id": canary.name}, "k" * 32)
+    heartbeat, token = beat(canary), jwt.encode({"user_id": canary.name}, jwt.Key.from_secret("k" * 32))
     command = ("sh", "-c", f"echo run >> {tmp_path}/runs; echo {token}", "{user}")
     odd.rest = lambda _: httpx.Response(200, json={"message": {"id": heartbeat.id}, "messages": []})
     async with open_driver(replace(shard, token_command=command), "drill", 1.0, odd) as driver:

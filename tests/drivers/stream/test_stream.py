@@ -226,7 +226,9 @@ async def test_every_call_identifies_the_client(odd, odd_driver, shard, canary, 
     )
     options = {"verify_exp": False, "verify_iat": False}
     read = [
-        jwt.decode(request.headers["authorization"], shard.secret.reveal(), ["HS256"], options)
+        jwt.decode(
+            request.headers["authorization"], jwt.Key.from_secret(shard.secret.reveal()), options=options
+        )
         for request in odd.requests
     ]
     assert read[0]["user_id"] == canary.name
@@ -305,7 +307,9 @@ async def test_users_and_members_are_added_in_batches_of_a_hundred(odd, odd_driv
 def issued(shard, canaries, tmp_path):
     """Return a shard without a secret, whose tokens a program reads from files."""
     for canary in canaries:
-        (tmp_path / canary.name).write_text(jwt.encode({"user_id": canary.name}, "k" * 32))
+        (tmp_path / canary.name).write_text(
+            jwt.encode({"user_id": canary.name}, jwt.Key.from_secret("k" * 32))
+        )
     return replace(shard, secret=Secret(""), token_command=("cat", f"{tmp_path}/{{user}}"))
 
 
@@ -349,7 +353,10 @@ async def test_without_the_secret_each_user_connects_once_at_the_first_address_t
         await driver.prepare(canaries)
     assert hosts == [urlsplit(canaries[1].url).hostname] * len(canaries)
     users = {json.loads(one["json"])["user_id"]: one["authorization"] for one in asked}
-    assert users == {canary.name: jwt.encode({"user_id": canary.name}, "k" * 32) for canary in canaries}
+    assert users == {
+        canary.name: jwt.encode({"user_id": canary.name}, jwt.Key.from_secret("k" * 32))
+        for canary in canaries
+    }
 
 
 async def test_the_proxy_of_the_shard_is_used(shard, canary):
@@ -366,7 +373,9 @@ async def test_a_token_of_a_program_that_the_chat_refuses_is_replaced(
         used.append(request.headers["authorization"])
         if len(used) != 2:
             return httpx.Response(200, json={"messages": []})
-        (tmp_path / canary.name).write_text(jwt.encode({"user_id": canary.name, "new": True}, "k" * 32))
+        (tmp_path / canary.name).write_text(
+            jwt.encode({"user_id": canary.name, "new": True}, jwt.Key.from_secret("k" * 32))
+        )
         return httpx.Response(401, json={"code": 40, "message": "expired"})
 
     odd.rest = answer
@@ -1079,7 +1088,9 @@ async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     query = {key: value for key, (value,) in parse_qs(target.query).items()}
     assert target.path == "/connect"
     assert json.loads(query.pop("json")) == {"user_id": canary.name, "user_details": {"id": canary.name}}
-    claims = jwt.decode(query.pop("authorization"), shard.secret.reveal(), ["HS256"], {"verify_exp": False})
+    claims = jwt.decode(
+        query.pop("authorization"), jwt.Key.from_secret(shard.secret.reveal()), options={"verify_exp": False}
+    )
     assert claims["user_id"] == canary.name
     agent = lines[0].partition("User-Agent: ")[2].partition("\r\n")[0]
     assert agent.startswith("canary-fleet/")

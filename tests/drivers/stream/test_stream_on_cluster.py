@@ -256,7 +256,9 @@ def renamed(canaries, prefix: str) -> list[Canary]:
 
 def without_secret(shard, users, folder: Path):
     for user in users:
-        (folder / user.name).write_text(jwt.encode({"user_id": user.name}, shard.secret.reveal()))
+        (folder / user.name).write_text(
+            jwt.encode({"user_id": user.name}, jwt.Key.from_secret(shard.secret.reveal()))
+        )
     return replace(shard, secret=Secret(""), token_command=("cat", f"{folder}/{{user}}"))
 
 
@@ -378,7 +380,7 @@ async def test_a_probe_deletes_no_message_or_channel_in_which_a_person_has_writt
 
 async def test_a_user_keeps_the_role_and_teams_that_the_operator_gave(shard, canaries):
     user, *_ = renamed(canaries, "promoted")
-    server = {"Authorization": jwt.encode({"server": True}, shard.secret.reveal())}
+    server = {"Authorization": jwt.encode({"server": True}, jwt.Key.from_secret(shard.secret.reveal()))}
     key = {"api_key": shard.options["api_key"]}
     async with httpx.AsyncClient(base_url=user.url, headers=server, params=key, trust_env=False) as client:
         given = {"id": user.name, "role": "monitor", "teams": ["ops"]}

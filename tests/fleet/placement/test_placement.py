@@ -40,7 +40,7 @@ class Stage:
         self.has_lost_witness, self.has_failure = True, False
         self.attempts = self.open = self.most_open = 0
 
-    async def start(self, nursery: trio.Nursery) -> "Stage":
+    async def start(self, nursery: trio.Nursery) -> Stage:
         placements = Placements(
             self.plan,
             self.clients,
@@ -183,7 +183,7 @@ async def test_without_names_the_turns_are_as_many_as_the_stated_time_needs(auto
     await trio.sleep(search_s(stage.config, stage.config.shards[0], 10))
     assert 0.9 ** (len(stage.of(Attached)) - 3) < 1e-4
     opened_at = [fact.at for fact in stage.of(Attached) if fact.canary == stage.clients[1].canary.name]
-    assert min(map(float.__sub__, opened_at[1:], opened_at)) >= STAY_S
+    assert min(map(float.__sub__, opened_at[1:], opened_at, strict=False)) >= STAY_S
     assert [fact.nodes for fact in stage.of(NodesReached)] == [()]
 
 

@@ -38,7 +38,7 @@ class Recording(msgspec.Struct):
     plain: list[PlainTest]
 
     @classmethod
-    def load(cls, name: str) -> "Recording":
+    def load(cls, name: str) -> Recording:
         return msgspec.convert(json.loads(lzma.decompress((FOLDER / f"{name}.json.xz").read_bytes())), cls)
 
     def save(self, name: str) -> None:

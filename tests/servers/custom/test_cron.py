@@ -38,7 +38,7 @@ class Chat(SocketIo):
         config = self.config()
         return config[config.index("[regions.") :]
 
-    def restart(self, start: Callable[["Chat", str], object]) -> None:
+    def restart(self, start: Callable[[Chat, str], object]) -> None:
         for name in self.names:
             if name in self.processes:
                 self.kill(name)

@@ -155,7 +155,10 @@ class CentrifugoClients(PlainClients):
     CHANNEL = f"{centrifugo.NAMESPACE}:plain"
 
     def _log_in(self, secret: str) -> str:
-        return jwt.encode({"sub": "plain", "aud": centrifugo.AUDIENCE, "iss": centrifugo.ISSUER}, secret)
+        return jwt.encode(
+            {"sub": "plain", "aud": centrifugo.AUDIENCE, "iss": centrifugo.ISSUER},
+            jwt.Key.from_secret(secret),
+        )
 
     @asynccontextmanager
     async def _session(self, url: str) -> AsyncIterator[ClientConnection]:

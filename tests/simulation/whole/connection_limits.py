@@ -41,7 +41,7 @@ class Limited:
     """The time after the work. Failures that are rare take minutes to add up to an alert."""
     sender_starts_last: bool = False
 
-    def without_key(self) -> "Limited":
+    def without_key(self) -> Limited:
         keys = tuple(key for key in self.options.chat.keys if not key.startswith("canaries"))
         chat = replace(self.options.chat, keys=keys)
         # A limit that the agents have filled stays full, so its alert would never end.

@@ -134,9 +134,7 @@ class Service:
             functions._log.clear()
 
     @asynccontextmanager
-    async def open(
-        self, shard: Shard, fleet: str, period_s: float, network: object
-    ) -> AsyncIterator["Driver"]:
+    async def open(self, shard: Shard, fleet: str, period_s: float, network: object) -> AsyncIterator[Driver]:
         async with open_driver(shard, fleet, period_s, self.stores.network_for(network)) as stream:
             yield Driver(self, self.world.by_url[shard.entries[0].url].shard, stream)
 

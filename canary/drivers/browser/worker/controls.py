@@ -87,7 +87,7 @@ class Control:
         unnamed = "name" if not self.label and has_word(ASKS_FOR_NAME, self.caption) else "unknown"
         return next((name for name, words in PURPOSES.items() if has_word(words, self.words)), unnamed)
 
-    def shares_form(self, other: "Control") -> bool:
+    def shares_form(self, other: Control) -> bool:
         return self.frame is other.frame and self.form == other.form
 
     async def selector(self, taken: Collection[str] = (), changing: Collection[str] = ()) -> str:

@@ -38,7 +38,7 @@ async def attempt(name: str, within_s: float) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(within_s):
             yield
-    except (TimeoutError, PlaywrightTimeout):
+    except TimeoutError, PlaywrightTimeout:
         raise StepTimeout(f"{name} did not succeed within {within_s:g} s") from None
     except Error as error:
         summary = error.message.partition("\n")[0]

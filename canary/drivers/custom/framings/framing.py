@@ -180,5 +180,5 @@ def to_json(document: Any) -> str:
 def from_json_or_text(data: bytes) -> Any:
     try:
         return read_json(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data.decode(errors="replace")

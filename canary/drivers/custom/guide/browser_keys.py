@@ -53,7 +53,7 @@ async def try_browser_keys(shard: Shard, canary: Canary, network: Network, perio
     return [*keys, *quiet_keys(shard, PREFIX)]
 
 
-async def _tried_keys(behaviours: Sequence[Behaviour], trial: "_KeyTrial") -> list[DraftKey]:
+async def _tried_keys(behaviours: Sequence[Behaviour], trial: _KeyTrial) -> list[DraftKey]:
     if not behaviours or await trial.error_with({one.key: one.on for one in behaviours}) is None:
         return [one.result(None, PREFIX) for one in behaviours]
     if (error := await trial.error_with({})) is not None:
@@ -117,7 +117,7 @@ class _KeyTrial:
                 await trio.sleep(LEAVING_S)
                 async with driver.attach(structs.replace(self.canary, sends=False)):
                     pass
-        except (SenderRefused, OwnFault):
+        except SenderRefused, OwnFault:
             raise
         except DriverError as error:
             return error

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from math import isfinite
-from typing import Any, TypeVar
+from typing import Any
 
 from canary.capabilities import Ask, Draft, DraftKey
 from canary.drivers.custom.framings import PRESETS
@@ -35,8 +35,6 @@ HISTORY_GET = (
     "Lists the newest messages of a room. Without it, canary cannot judge whether a message is stored."
 )
 HISTORY_LIST = "The dotted path of the messages in the answer."
-
-Result = TypeVar("Result")
 
 
 def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
@@ -123,7 +121,7 @@ class _Dialogue:
     def _text(self, question: str, usual: str) -> str:
         return self.ask(question, usual, ())
 
-    def _read(self, question: str, usual: str, read: Callable[[str], Result]) -> Result:
+    def _read[Result](self, question: str, usual: str, read: Callable[[str], Result]) -> Result:
         """Ask until `read` accepts the answer."""
         answer = self._text(question, usual)
         while True:

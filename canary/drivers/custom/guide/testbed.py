@@ -84,7 +84,7 @@ class Testbed:
     latest_accounts: Accounts | None = None
     """Those whose logins the next driver continues, because a chat may allow only a few in a minute."""
     _run_id: str = field(default_factory=lambda: uuid4().hex[:11])
-    _numbers: "count[int]" = field(default_factory=count)
+    _numbers: count[int] = field(default_factory=count)
 
     def __post_init__(self) -> None:
         self.use(self.draft)

@@ -78,7 +78,7 @@ class _Trial:
             testbed.set("connect.hello.confirm", "reply", "The chat answers it.")
         try:
             await self._try_first_message()
-        except (SubscriptionRefused, _NoMessage):
+        except SubscriptionRefused, _NoMessage:
             if not self._ask_for_room():
                 raise
             await self._try_first_message()
@@ -137,7 +137,7 @@ class _Trial:
             self.testbed.set("connect.path", f"{path.rstrip('/')}{SOCKJS_SUFFIX}{mark}{query}", finding)
             try:
                 pair = await self._pair_without_unanswered_steps(stack)
-            except (WrongProtocol, Unreachable):
+            except WrongProtocol, Unreachable:
                 raise error from None
             self.testbed.say(
                 f"The chat uses SockJS. Its plain websocket is {self._description.connect.path}."

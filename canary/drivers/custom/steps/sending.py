@@ -215,7 +215,7 @@ class StepSender:
         last = Submission(self._description.send, room, {"text": mark}, self._description.ack, mark)
         try:
             await self._send_copy(session, last, recipient_of(self._description, session), self._run)
-        except (_Suspicious, DriverError):
+        except _Suspicious, DriverError:
             return False
         return True
 

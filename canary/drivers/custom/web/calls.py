@@ -10,14 +10,14 @@ from canary.events import Canary
 class PageCalls(CorsCalls, NodeCalls):
     """The rules of CORS decide whether a cookie is kept, and `NodeCalls` for which address."""
 
-    def separate(self, canary: Canary) -> "PageCalls":
+    def separate(self, canary: Canary) -> PageCalls:
         """Return a client with connections of its own, and with a copy of this canary's cookies."""
         calls = PageCalls(self._network, self._chat)
         calls.ignored_cookies = self.ignored_cookies
         calls._cookies[canary.name] = httpx.Cookies(self._cookies.get(canary.name))
         return calls
 
-    def share_cookies_with(self, other: "PageCalls") -> None:
+    def share_cookies_with(self, other: PageCalls) -> None:
         self._cookies = other._cookies
 
     def keep_cookies_of(self, canary: Canary, response: httpx.Response) -> None:

@@ -229,6 +229,6 @@ def _target_of(redirect: httpx.Response, url: str) -> httpx.URL:
         target = asked.join(redirect.headers["location"])
         if target.host and target.scheme in (asked.scheme, "https") and 0 < (target.port or 1) < 2**16:
             return target
-    except (httpx.InvalidURL, ValueError):
+    except httpx.InvalidURL, ValueError:
         pass
     raise WrongProtocol(f"{url} redirects the event stream to an invalid or less secure address")

@@ -103,7 +103,7 @@ def fitting_count(packets: list[bytes], bytes_max: float) -> int:
 @asynccontextmanager
 async def open_polling(
     call: Call, refusal: Refusal, open_websocket: OpenWebsocket | None
-) -> AsyncIterator["Polling"]:
+) -> AsyncIterator[Polling]:
     """Yield a new session of Engine.IO, which can upgrade if there is `open_websocket`. Raises as `call`."""
     answer = await call("GET", _query(), b"")
     if not answer.is_success:
@@ -179,7 +179,7 @@ class Polling:
         assert self._end is not None
         return StreamClosed.after(self._end)
 
-    async def upgrade(self, stack: AsyncExitStack) -> "DatedConnection | Polling":
+    async def upgrade(self, stack: AsyncExitStack) -> DatedConnection | Polling:
         """Return the connection that continues the session. Call it after `listen`. Raises as `Call`.
 
         If no websocket opens, the session goes on polling, as that of Socket.IO's client does.

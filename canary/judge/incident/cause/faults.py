@@ -76,7 +76,7 @@ class FaultPlace:
         canaries_as_nodes = self.nodes & self.canaries
         return bool(canaries_as_nodes)
 
-    def contains(self, other: "FaultPlace") -> bool:
+    def contains(self, other: FaultPlace) -> bool:
         """Return True if it has all nodes of `other`. A place that is a region must have its canaries.
 
         `other` must fail on each shard of this place, because nodes of different shards may share a name.

@@ -75,7 +75,7 @@ class Course(Struct, frozen=True, gc=False):
     has_had_outage: bool = False
 
     @staticmethod
-    def carried_in(failure: FailureRecord) -> "Course":
+    def carried_in(failure: FailureRecord) -> Course:
         """Return the course with which an earlier run has left a failure open."""
         return Course(
             phase=phase_of(failure),

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import AnyRecord, FailureRecord, Phase, Recovering
+from canary.events import FailureRecord, Phase, Recovering
 
 FAILING, PAUSED, RECOVERING, RESOLVED = Phase
 OPEN = (FAILING, PAUSED, RECOVERING)
@@ -57,26 +57,26 @@ def phase_of(failure: FailureRecord) -> Phase:
     return PAUSED if failure.has_paused else FAILING
 
 
-def as_failing(failure: AnyRecord) -> AnyRecord:
+def as_failing[Record: FailureRecord](failure: Record) -> Record:
     """Record that a further test has failed. A late verdict from before a recovery does not count."""
     assert failure.resolved_wall is None
     return _in_phase(failure, FAILING)
 
 
-def as_recovering(failure: AnyRecord, recovering: Recovering) -> AnyRecord:
+def as_recovering[Record: FailureRecord](failure: Record, recovering: Recovering) -> Record:
     """Record that tests succeed where they failed last, and nothing else on the shard may be failing."""
     assert failure.resolved_wall is None
     return _in_phase(failure, RECOVERING, recovering)
 
 
-def as_resolved(failure: AnyRecord, wall: float) -> AnyRecord:
+def as_resolved[Record: FailureRecord](failure: Record, wall: float) -> Record:
     """Record that it has stayed away long enough, or cannot be continued. An earlier resolution stays."""
     resolved_wall = failure.resolved_wall or wall
     failure = replace(failure, last_failure_wall=failure.last_failure_wall or resolved_wall)
     return _in_phase(failure, RESOLVED, resolved_wall=resolved_wall)
 
 
-def in_joint_phase(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:
+def in_joint_phase[Record: FailureRecord](failure: Record, records: Sequence[FailureRecord]) -> Record:
     """Return `failure` in the earliest phase among the `records` of its functions or agents.
 
     So it is failing while any of them is, and resolved when all are.
@@ -102,7 +102,7 @@ def _joint_recovery(records: Sequence[FailureRecord]) -> Recovering | None:
     )
 
 
-def with_course(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:
+def with_course[Record: FailureRecord](failure: Record, records: Sequence[FailureRecord]) -> Record:
     """Return `failure` with the joint phase of `records`, and their times from first to last.
 
     The records are those of one incident's functions, or of the agents that see it.
@@ -132,8 +132,8 @@ def phase_fields(phase: Phase, recovering: Recovering | None, resolved_wall: flo
     }
 
 
-def _in_phase(
-    failure: AnyRecord, phase: Phase, recovering: Recovering | None = None, resolved_wall: float | None = None
-) -> AnyRecord:
+def _in_phase[Record: FailureRecord](
+    failure: Record, phase: Phase, recovering: Recovering | None = None, resolved_wall: float | None = None
+) -> Record:
     reason = failure.course_reason if phase is phase_of(failure) else ""
     return replace(failure, course_reason=reason, **phase_fields(phase, recovering, resolved_wall))

@@ -255,7 +255,7 @@ class Proof:
 
     # --- what `Witnesses` reads ---
 
-    def explains(self, other: "Proof") -> bool:
+    def explains(self, other: Proof) -> bool:
         """Return True if this failure has hit all routes, and that of `other` has shown only during it.
 
         `other` then counts as everywhere too, and needs no search. Rare tests, such as reads, are too few to

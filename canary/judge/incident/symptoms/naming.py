@@ -62,7 +62,7 @@ class SymptomSummary(Struct, frozen=True, gc=False):
     """Only those that an earlier run has recorded. `Symptom.routes` has all."""
 
     @staticmethod
-    def carried_in(failure: FailureRecord) -> "SymptomSummary":
+    def carried_in(failure: FailureRecord) -> SymptomSummary:
         """Return the leading symptom of an incident that an earlier run has left open."""
         summary = convert(failure, SymptomSummary, from_attributes=True)
         return replace(summary, unfound=0)  # their lookups have ended with that run
@@ -266,7 +266,7 @@ class Names(Struct, frozen=True, gc=False):
     """The kind that the lookups show. It replaces `kind` if they do so twice in a row."""
 
     @staticmethod
-    def first(carried: SymptomSummary) -> "Names":
+    def first(carried: SymptomSummary) -> Names:
         return Names(carried, carried, carried, carried.kind, carried.kind)
 
 

@@ -90,7 +90,7 @@ class TrialPace(Struct, frozen=True, gc=False):
     trials: int = 0
     bursts: tuple[_BurstStart, ...] = ()
 
-    def after(self, trials: int, at: float, burst_s: float) -> "TrialPace":
+    def after(self, trials: int, at: float, burst_s: float) -> TrialPace:
         """Return the pace once `trials` were made in all, the last one at `at`.
 
         That one begins a new burst if the latest burst began over `burst_s` earlier.
@@ -157,16 +157,16 @@ class Recovery(Struct, frozen=True, gc=False):
 
     # --- the next state
 
-    def after_alarm(self, alarm: Alarm) -> "Recovery":
+    def after_alarm(self, alarm: Alarm) -> Recovery:
         """Begin the test again, because the failure has raised an alarm, for example on a further shard."""
         return replace(self.anew(), alarm_loss=max(self.alarm_loss, alarm.loss), quiet_from_at=alarm.at)
 
-    def after_success(self) -> "Recovery":
+    def after_success(self) -> Recovery:
         return replace(
             self, odds=min(self.odds * self._odds_of_success, ODDS_TO_RESOLVE), clean=self.clean + 1
         )
 
-    def after_failure(self, was_clean: bool = False) -> "Recovery":
+    def after_failure(self, was_clean: bool = False) -> Recovery:
         """Count a failed trial. `was_clean` if it has counted as a success, as an arrival that is doubled."""
         return replace(
             self,
@@ -177,7 +177,7 @@ class Recovery(Struct, frozen=True, gc=False):
             clean=0,
         )
 
-    def quiet_from(self, at: float) -> "Recovery":
+    def quiet_from(self, at: float) -> Recovery:
         """Let the quiet time begin at `at`, unless it begins later already. See `is_strict` for an exception.
 
         It is separate from `after_failure`, because an overdue heartbeat restarts the time before its result
@@ -188,11 +188,11 @@ class Recovery(Struct, frozen=True, gc=False):
             return self
         return replace(self, quiet_from_at=at)
 
-    def anew(self) -> "Recovery":
+    def anew(self) -> Recovery:
         """Return the state in which no clean trial counts yet."""
         return replace(self, odds=1.0, clean=0)
 
-    def paced(self, now: float, is_regular: bool) -> "Recovery":
+    def paced(self, now: float, is_regular: bool) -> Recovery:
         """Measure the pace of the trials for `over_at`. Call this about once a second.
 
         `is_regular` is True if the incident gets no extra trials. The pace during the failure then also holds

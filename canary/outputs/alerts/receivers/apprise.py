@@ -215,7 +215,7 @@ def _problem_in(text: str) -> str:
     return ""
 
 
-def _notify(service: "NotifyBase", due: DueNotification, keeps_alerts: bool) -> AttemptResult:
+def _notify(service: NotifyBase, due: DueNotification, keeps_alerts: bool) -> AttemptResult:
     import apprise
 
     notice = due.notice

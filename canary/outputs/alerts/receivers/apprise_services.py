@@ -134,7 +134,7 @@ def _targets_of(url: str) -> list[AppriseTarget]:
     return parts if has_same_requests and has_same_account else [whole]
 
 
-def service_for(target: AppriseTarget, alert_id: str = "canary", is_mild: bool = False) -> "NotifyBase":
+def service_for(target: AppriseTarget, alert_id: str = "canary", is_mild: bool = False) -> NotifyBase:
     """Return the service that sends to a target.
 
     One that keeps alerts uses `alert_id`. Raises UnusableUrl.
@@ -165,7 +165,7 @@ def service_for(target: AppriseTarget, alert_id: str = "canary", is_mild: bool =
     return service
 
 
-def is_teams(service: "NotifyBase") -> bool:
+def is_teams(service: NotifyBase) -> bool:
     return type(service).__name__ == "NotifyWorkflows"
 
 
@@ -209,7 +209,7 @@ def _settings(url: str) -> dict[str, Any]:
         return {}
 
 
-def _instantiate(settings: dict[str, Any]) -> "NotifyBase | None":
+def _instantiate(settings: dict[str, Any]) -> NotifyBase | None:
     import apprise
 
     asset = apprise.AppriseAsset(

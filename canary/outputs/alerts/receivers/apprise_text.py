@@ -45,7 +45,7 @@ class _Line(NamedTuple):
     url: str = ""
 
 
-def message_for(service: "NotifyBase", notice: Notification, stage: Stage) -> AppriseMessage:
+def message_for(service: NotifyBase, notice: Notification, stage: Stage) -> AppriseMessage:
     """Return the fullest message that the service sends uncut, or else the shortest."""
     for title, lines in _ever_shorter(notice, stage):
         message = _plain(_inert(title), lines)
@@ -97,7 +97,7 @@ def _card(title: str, lines: list[_Line]) -> AppriseMessage:
     return AppriseMessage(title, "\n\n".join(texts), "markdown")
 
 
-def _fits(service: "NotifyBase", message: AppriseMessage) -> bool:
+def _fits(service: NotifyBase, message: AppriseMessage) -> bool:
     if service.overflow_mode != "truncate":  # the operator's choice, in the URL
         return True
     line_count = len(message.body.splitlines()) + (service.title_maxlen <= 0)

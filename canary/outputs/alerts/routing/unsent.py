@@ -47,7 +47,7 @@ class Unsent(Struct):
             self.lasted_s, self.counted_s, self.has_stopped, self.peak_share = 0.0, 0.0, False, 0.0
         self.record = record
 
-    def repeats(self, earlier: "Unsent") -> bool:
+    def repeats(self, earlier: Unsent) -> bool:
         """Return True if its duration includes that of `earlier`, because it has moved from that incident."""
         return bool(self.record) and self.record == earlier.record
 
@@ -64,7 +64,7 @@ class Unsent(Struct):
             self.has_stopped |= incident.has_stopped or is_quiet or not tests
         self.tests |= tests
 
-    def returns_as(self, later: "Unsent") -> bool:
+    def returns_as(self, later: Unsent) -> bool:
         is_recent = self.is_over and later.changed_wall - self.changed_wall <= RETURN_S
         return is_recent and not self.tests.isdisjoint(later.tests)
 

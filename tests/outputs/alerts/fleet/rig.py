@@ -48,7 +48,7 @@ class World:
     nursery: trio.Nursery
     names: tuple[str, ...]
     random: Random
-    agents: dict[str, "Agent"] = field(default_factory=dict)
+    agents: dict[str, Agent] = field(default_factory=dict)
     posts: list[tuple[str, float, str]] = field(default_factory=list)
     """URL, time and text."""
     events: list[tuple[str, str]] = field(default_factory=list)
@@ -84,7 +84,7 @@ class World:
         await self.cross()
         return [AgentAnswer(urls[0], status)]
 
-    def start(self, name: str, **settings) -> "Agent":
+    def start(self, name: str, **settings) -> Agent:
         agent = self.agents[name] = Agent(self, name, **settings)
         self.nursery.start_soon(agent.run)
         return agent
