@@ -16,6 +16,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
     ("kind", "seed"),
     [
         ("plain", 5066),  # chance sends 14 reads in a row past the faulty one of three nodes
+        ("plain", 95587737),  # 30 % of the sends fail, but none of the 12 soon after the page
         ("flapping", 707),
         ("phases", 708),  # lost messages become slow ones
         ("partial", 709),

@@ -238,7 +238,9 @@ class Recovery(Struct, frozen=True, gc=False):
         """True if the failure probably does not go on as it did. It may return, or have become smaller."""
         # A partial loss has many gaps, and one of them may be long by chance. So the n-th gap gets only
         # 1/n^2 of the chance. The sum over all gaps then stays below three times STOPPED_CHANCE.
-        needed = self.clean_needed(STOPPED_CHANCE / max(self.gaps, 1) ** 2)
+        chance = STOPPED_CHANCE / max(self.gaps, 1) ** 2
+        # Soon after an alarm, `loss` rests on few trials. The rate in the scope counts the earlier ones too.
+        needed = clean_needed(min(self.loss, max(self.scope_loss or 1.0, self.tolerated), RATE_MAX), chance)
         # The trials of one message succeed together, and one message may be luck.
         return self.clean > self.trials_per_message and self.clean >= needed
 
