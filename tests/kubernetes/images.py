@@ -46,6 +46,8 @@ def load_programs(sandbox: Sandbox) -> None:
                 copy = context / library.removeprefix("/")
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(library, copy)
+        (context / "etc").mkdir()
+        shutil.copy("/etc/ld.so.cache", context / "etc")  # some libraries may be in other folders than usual
         (context / "Containerfile").write_text(PROGRAMS)
         _build(sandbox, PROGRAMS_IMAGE, sandbox.hand_over(context, "programs"))
     _load(sandbox, PROGRAMS_IMAGE)
