@@ -52,6 +52,13 @@ class SpreadSends(Operator):
         await super().play()
 
 
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_spread_sends_recover_once_they_work_through_the_faulty_node(seed):
+    played = play(Script("send", "lost", "one", "alone", 10, "fixed", "in place"), seed, SpreadSends)
+    assert [one for one in findings(played) if one.aspect == "early"] == []
+    assert played.messages[-1].at < played.faults[0].until_at + 100
+
+
 def closing_error(seed: int) -> float:
     """Return how far the share in RESOLVED is from the share of canary's deliveries that have failed."""
     played = play(Script("send", "lost", "one", "alone", 10, "fixed", "in place"), seed, SpreadSends)

@@ -8,15 +8,16 @@ The last failure is usually the last deciding trial that has failed. Three thing
 although they count in no rate: failed calls, stale lookups, and heartbeats that a repair has excused.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 from itertools import pairwise
 from math import inf
+from operator import itemgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, Aspect, CanaryName, FailureRecord, Kind, Pattern, Route, Scope
+from canary.events import ASPECTS, Aspect, FailureRecord, Kind, Pattern, Route, Scope
 from canary.judge.incident.symptoms.naming import Names, SymptomSummary, name
 from canary.judge.incident.symptoms.recovery import Recovery
 from canary.judge.incident.symptoms.tally import NOUNS, AlarmTally, DecidingTrials, UnmeasuredTally
@@ -35,7 +36,7 @@ from canary.judge.place.scope import (
 )
 from canary.judge.place.suspects import scope_nodes
 from canary.judge.record.history import is_rate_limited
-from canary.judge.record.trial_record import source_of
+from canary.judge.record.trial_record import TrialRecord, source_of
 
 GIVEN_UP_S = 6.0
 """The agent waits for a hanging trial for at most this long. This limits `Symptom.given_up_at`: a failure
@@ -403,7 +404,6 @@ def _untested(tests: FailureTests, tally: AlarmTally, symptom: Symptom) -> Itera
     If three nodes fail and one is repaired, its successes alone satisfy the `Recovery`, as long as a stall
     excuses the tests of the others. A canary that has left its node is a matter for `course/witnesses.py`.
     """
-    timeline = tests.shared.timeline
     if tests.shared.is_of_probes or tally.source is Aspect.LOOK or symptom.deciding.are_balanced_calls:
         return  # these are samples, which test no certain canary next
     if tally.alarm is Kind.UNMEASURED:  # any trial that can be judged ends that
@@ -411,21 +411,7 @@ def _untested(tests: FailureTests, tally: AlarmTally, symptom: Symptom) -> Itera
     failures = [trial for trial in tally.counts.failures if tally.is_deciding(trial, symptom.deciding)]
     failures = [trial for trial in failures if trial.due_at <= symptom.last_failure_at]
     for end in sorted(_named_ends(symptom.scope) or ("sender", "receiver")):
-        failed_at: dict[tuple[str, str], float] = {}
-        for trial in failures:
-            client = getattr(trial.labels, end)
-            failed_at[client.canary, client.node] = max(
-                failed_at.get((client.canary, client.node), -inf), trial.due_at
-            )
-        for labels, worked_at in tally.worked_at.items():
-            client = getattr(labels, end)
-            if worked_at > failed_at.get((client.canary, client.node), inf):
-                del failed_at[client.canary, client.node]
-        for canary, node in sorted(failed_at):
-            if end == "sender" and _is_muted_elsewhere(tests, symptom, canary, node):
-                continue
-            if timeline.sessions(CanaryName(canary)) and timeline.last_node_of(CanaryName(canary)) == node:
-                yield f"the {symptom.noun} of {canary} have not worked since they failed"
+        yield from _untested_at_end(tests, tally, symptom, failures, end)
 
     for attribute in SHAPE_ATTRIBUTES:
         values = {ATTRIBUTES[attribute](trial.labels) for trial in failures}
@@ -434,3 +420,33 @@ def _untested(tests: FailureTests, tally: AlarmTally, symptom: Symptom) -> Itera
             later = (labels for labels, at in tally.worked_at.items() if at > symptom.last_failure_at)
             if not any(ATTRIBUTES[attribute](labels) == value for labels in later):
                 yield f"no message with {attribute}={value} has worked since the last failure"
+
+
+def _untested_at_end(
+    tests: FailureTests, tally: AlarmTally, symptom: Symptom, failures: Sequence[TrialRecord], end: str
+) -> Iterator[str]:
+    """Do what `_untested` does for the `sender` or the `receiver` of the failed trials.
+
+    A load balancer may choose the node of each send anew. So a canary and its node may succeed separately.
+    """
+    timeline = tests.shared.timeline
+    worked = [(getattr(labels, end), at) for labels, at in tally.worked_at.items()]
+    canaries_at = _latest((client.canary, at) for client, at in worked)
+    nodes_at = _latest((client.node, at) for client, at in worked)
+    failed = ((getattr(trial.labels, end), trial.due_at) for trial in failures)
+    failed_at = _latest(((client.canary, client.node), at) for client, at in failed)
+    connected = {session.node for shard in tally.shards for session in timeline.open_sessions(shard)}
+    for (canary, node), at in sorted(failed_at.items()):
+        is_muted = end == "sender" and _is_muted_elsewhere(tests, symptom, canary, node)
+        if is_muted or not timeline.sessions(canary):
+            continue
+        is_there = timeline.last_node_of(canary) == node
+        may_send_there = end == "sender" and timeline.opened_at(canary) <= at and node in connected
+        if is_there and canaries_at.get(canary, -inf) <= at:
+            yield f"the {symptom.noun} of {canary} have not worked since they failed"
+        elif (is_there or may_send_there) and nodes_at.get(node, -inf) <= at:
+            yield f"the {symptom.noun} at {node} have not worked since they failed"
+
+
+def _latest[Key](times: Iterable[tuple[Key, float]]) -> dict[Key, float]:
+    return dict(sorted(times, key=itemgetter(1)))
