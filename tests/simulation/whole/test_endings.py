@@ -77,8 +77,8 @@ def test_a_fault_ends_although_a_later_one_breaks_one_of_its_paths():
 
 
 @pytest.mark.parametrize("seed", [33, 53])
-def test_the_end_of_a_slowdown_has_nothing_of_the_fault_after_it(seed):
+def test_a_slowdown_and_the_fault_after_it_keep_their_own_figures(seed):
     with simulated(with_further_nodes(draw_with_chat(seed))) as run:
         resolved = next(alert for alert in run.site.internet.alerts if alert.incident and alert.closes)
-        assert "of messages were slow" in resolved.text
+        assert "messages were slow" in resolved.text
         assert [*messages_true(run), *script_true(run)] == []

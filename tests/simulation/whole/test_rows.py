@@ -113,7 +113,7 @@ def test_a_relapse_names_its_node_and_the_end_names_the_tested_ones():
             await trio.sleep(30.0)
 
     with simulated(options(agents=1, nodes=3, period_s=1.0, resolve_hold_s=40.0), script) as run:
-        page, _, relapse, _, end = briefings(run)
+        page, _, relapse, end = briefings(run)
         assert page.place.nodes == relapse.place.nodes == ("s0-1",)
         assert end.ending.startswith("It works again, also at s0-1. Tested since: s0-1, s0-2 and s0-3.")
 
