@@ -182,8 +182,9 @@ def test_an_alert_ends_and_begins_again_with_its_own_shard(agents, how):
     async def script(run: Run) -> None:
         for _ in range(2):
             await lose_messages(run, 25.0)
+            await trio.sleep(10.0)  # otherwise only new sessions have worked, which proves no repair
             await interrupt(run, how)
-            await trio.sleep(95.0)
+            await trio.sleep(85.0)
 
     first_s, second_s = page_times(
         with_staging(agents=agents, resolve_hold_s=20.0), with_broken_staging(script)
