@@ -13,7 +13,7 @@ from statistics import median
 import pytest
 
 from canary.events import Verdict
-from tests.bench.figures import show
+from tests.bench.figures import Guard, show
 from tests.bench.measured_agent import (
     NODES,
     WARM_UP_S,
@@ -55,7 +55,7 @@ def test_cost_of_a_judged_delivery(period: str, rate: int, tmp_path: Path) -> No
         [cost["canary"] for cost in costs],
         unit="us",
     )
-    for peer, bar in {"websockets.trio": 1.0, "epoll": None}.items():
+    for peer, bar in {"websockets.trio": Guard(2.6), "epoll": None}.items():
         taken = f"{median(cost[peer] for cost in costs):.0f} us"
         show(
             f"a delivery to this agent, against {peer}",

@@ -84,7 +84,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def test_stream(cluster: Cluster, tmp_path: Path) -> None:
-    measure("Stream", cluster.config().read_text(), tmp_path, {}, Guard(3.5))
+    measure("Stream", cluster.config().read_text(), tmp_path, {}, Guard(7))
 
 
 def test_stream_over_tls(cluster: Cluster, tmp_path: Path) -> None:

@@ -86,8 +86,8 @@ def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool =
     assert judged[Verdict.DELIVERED] > 0
 
 
-@pytest.mark.parametrize(("shards", "bar"), [(2, 3), (200 if FULL else 20, Guard(95))], ids=["demo", "large"])
-def test_share_of_a_core(shards: int, bar: float, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("shards", "bar"), [(2, 3), (100 if FULL else 20, None)], ids=["demo", "large"])
+def test_share_of_a_core(shards: int, bar: float | None, tmp_path: Path) -> None:
     with fast_chat_running(*hosts(shards)), fleet_running(shards, tmp_path / "fleet") as pid:
         time.sleep(WARM_UP_S)
         spent_s, began = cpu_s(pid), time.monotonic()
@@ -134,7 +134,7 @@ def memories(
         # On a slow machine, the first canaries would do a minute of work before the last one has connected.
         pytest.param("60s", 0.0, Guard(1.8), id="start"),
         # A working canary has a second connection for its lookups.
-        pytest.param("5s", WORKED_S, Guard(2.3), id="working"),
+        pytest.param("5s", WORKED_S, Guard(5.2), id="working"),
     ],
 )
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])

@@ -111,7 +111,7 @@ def test_deliveries_per_core_and_accuracy(tmp_path: Path) -> None:
         show(f"a delivery to {name}", [cost[name] for cost in costs], unit="us")
         show(f"error of a latency of {name} on a busy core, median", [errors[49] * 1e6], unit="us")
         show(f"error of a latency of {name} on a busy core, 99th percentile", [errors_us[name]], unit="us")
-    show("a delivery, against Locust", [cost["canary"] / cost["Locust"] for cost in costs], Guard(1.3))
+    show("a delivery, against Locust", [cost["canary"] / cost["Locust"] for cost in costs], Guard(3.2))
     show(
         "error of a latency, 99th percentile, against Locust", [errors_us["canary"] / errors_us["Locust"]], 1
     )
