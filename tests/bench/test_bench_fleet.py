@@ -86,8 +86,8 @@ def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool =
     assert judged[Verdict.DELIVERED] > 0
 
 
-@pytest.mark.parametrize(("shards", "bar"), [(2, 3), (100 if FULL else 20, None)], ids=["demo", "large"])
-def test_share_of_a_core(shards: int, bar: float | None, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("shards", "bar"), [(2, 3), (100 if FULL else 20, Guard(95))], ids=["demo", "large"])
+def test_share_of_a_core(shards: int, bar: float, tmp_path: Path) -> None:
     with fast_chat_running(*hosts(shards)), fleet_running(shards, tmp_path / "fleet") as pid:
         time.sleep(WARM_UP_S)
         spent_s, began = cpu_s(pid), time.monotonic()
