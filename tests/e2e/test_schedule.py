@@ -264,7 +264,7 @@ def open_to_all(place: Path) -> None:
 def jailed(cluster, tmp_path_factory) -> Callable[..., subprocess.Popen[str]]:
     """Return a function that starts a command as a non-root user, who can write only to the folder `home`."""
     if os.geteuid() != 0:
-        pytest.skip("THE IMAGE IS NOT TESTED: it needs root")
+        pytest.skip("THE IMAGE IS NOT TESTED: only root can mount, and become its user")
     home = tmp_path_factory.mktemp("home")
     os.chown(home, NOBODY, NOBODY)
 
