@@ -66,6 +66,11 @@ complete login, get the same time again: see `logging_in`.
 """
 CLOSE_WITHIN_S = 1.0
 """Time limit for closing a websocket in good order."""
+LIBRARY_EXIT_S = 0.1
+"""The library's block may take this long to end after its connection has. It hangs if it had stopped reading.
+
+It is not cancelled at once, because it would then leave the whole connection in a reference cycle.
+"""
 CHECK_EVERY_S, SILENT_CHECKS_MAX = 2.0, 2
 """A session that waits for data is checked every CHECK_EVERY_S seconds: it sends a ping. It is silent when
 SILENT_CHECKS_MAX checks in a row find that no frame arrived since the previous check.
@@ -331,8 +336,11 @@ class DatedConnection:
     async def _run(self, connecting: connect) -> None:
         try:
             async with connecting as websocket, trio.open_nursery() as nursery:
+                assert websocket.request is not None
                 assert websocket.response is not None
                 self.status, self.headers = websocket.response.status_code, _headers_of(websocket.response)
+                for message in (websocket.request, websocket.response):
+                    message.headers.clear()  # they take 3 kB
                 self._websocket, self._stream.on_sent = websocket, self._note_close_frame
                 self._note_close_frame()  # one may have come with the handshake
                 self._changed.unpark_all()
@@ -340,10 +348,13 @@ class DatedConnection:
                 try:
                     await self._receive_messages(websocket)
                 except ConnectionClosed as end:
-                    self._end = end
+                    self._end = end.with_traceback(None)  # which would refer to this object
                 except Exception as bug:  # noqa: BLE001 - `ended` raises it
                     self.failure = bug
-                self.abort()
+                    self.abort()
+                self._is_closing = True
+                nursery.cancel_scope.cancel()
+                self._tasks.cancel_within(LIBRARY_EXIT_S)
         except Exception as error:  # noqa: BLE001 - `open` or `ended` raises it
             self._fail(error)
         finally:

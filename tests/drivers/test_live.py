@@ -291,6 +291,20 @@ async def test_a_closed_session_needs_no_garbage_collection(canaries):
     assert watched() is None
 
 
+@pytest.mark.parametrize("is_closed_by_chat", [False, True])
+async def test_a_closed_websocket_needs_no_garbage_collection(is_closed_by_chat):
+    link, websocket = await opened()
+    watched = weakref.ref(websocket)
+    if not is_closed_by_chat:
+        websocket.post_close()
+    for data in (CLOSED_BY_CHAT, b""):
+        await link.give(data)
+    await websocket.aclose()
+    del websocket
+    await trio.testing.wait_all_tasks_blocked()
+    assert watched() is None
+
+
 @pytest.mark.parametrize("is_known", [False, True])
 async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canaries, beat, is_known):
     link, websocket = await opened()

@@ -38,3 +38,7 @@ class BackgroundTasks:
     def cancel(self) -> None:
         for scope in self._scopes:
             scope.cancel()
+
+    def cancel_within(self, limit_s: float) -> None:
+        for scope in self._scopes:
+            scope.deadline = trio.current_time() + limit_s
