@@ -7,15 +7,16 @@ life and the end of the connection.
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
-from math import floor, inf
+from math import inf
 from typing import Any, Protocol
 
 import trio
-from trio.lowlevel import ParkingLot, RunVar
+from trio.lowlevel import ParkingLot
 from websockets.exceptions import ConnectionClosed
 
 from canary import wire
 from canary.drivers import Receipt, SessionEnded
+from canary.drivers.check_group import CheckGroup, join_group
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.silence import PATIENCE_S, SessionSilent, report_silence
 from canary.drivers.websocket import CHECK_EVERY_S, Silence, session_ended
@@ -35,24 +36,6 @@ LIVELY_S = 0.5
 """A session that received data this short a time before a check needs no ping: the next check comes before
 silence counts. A fleet of many canaries would otherwise spend a quarter of its CPU time on pings.
 """
-
-SHARING_MAX = 50
-"""So many sessions are checked at the same moments, because waking up costs more than a check.
-
-More of them would keep the agent busy for too long.
-"""
-
-
-_PHASE = RunVar[tuple[float, int]]("phase of checks", default=(0.0, SHARING_MAX))
-"""The latest phase, and the number of sessions that have taken it."""
-
-
-def _shared_phase() -> float:
-    phase, sessions = _PHASE.get()
-    if sessions == SHARING_MAX:
-        phase, sessions = trio.current_time(), 0
-    _PHASE.set((phase, sessions + 1))
-    return phase
 
 
 class RecentHeartbeats:
@@ -152,8 +135,8 @@ class LiveSession(ABC):
         """For `_handle`. All sessions of a shard should share one."""
         self._silence = Silence()
         self._check_at = trio.current_time() + self._check_every_s
-        self._phase: float | None = None
-        """While its receipts are passed on, it is checked at this time plus multiples of the interval."""
+        self._group: CheckGroup | None = None
+        """Checks the session while its receipts are passed on."""
         self._receipts: list[Receipt] = []  # an empty deque takes 700 bytes
         self.keeps_receipts = True
         """False for a session whose receipts will never be read, such as one for lookups."""
@@ -163,7 +146,7 @@ class LiveSession(ABC):
         self._news = ParkingLot()
         """Wakes the tasks that wait for something to arrive, and at the end."""
         self._end = ParkingLot()
-        """Wakes the task that waits for the end, and not for data."""
+        """Wakes the task that waits for the end or a change of `_silent`, and not for data."""
 
     def _start(self) -> None:
         """Process the messages that have arrived so far.
@@ -277,9 +260,8 @@ class LiveSession(ABC):
             take(self._receipts.pop(0))
 
         self._take = take
-        if self._phase is None:
-            self._phase = _shared_phase()
-            self._check_at = self._in_phase_after(trio.current_time())
+        self._group = group = self._group or join_group(self._check_every_s)
+        group.add(self._check_in_group)
         is_reported = False
         try:
             while self._take is not None:
@@ -287,13 +269,11 @@ class LiveSession(ABC):
                 if is_reported != (self._silent is not None):
                     is_reported = not is_reported
                     await report_silence(self._silent)
-                elif trio.current_time() >= self._check_at:
-                    self._check_connection()
                 else:
-                    with trio.move_on_at(self._check_at):
-                        await self._end.park()
+                    await self._end.park()
         finally:
             self._take = None
+            group.remove(self._check_in_group)
 
     def stop_receipts(self) -> None:
         self._take = None
@@ -313,14 +293,16 @@ class LiveSession(ABC):
             self._quiet_from = trio.current_time()
             self._websocket.post_ping()
 
-    def _in_phase_after(self, at: float) -> float:
-        assert self._phase is not None
-        return self._phase + (floor((at - self._phase) / self._check_every_s) + 1) * self._check_every_s
+    def _check_in_group(self) -> None:
+        if self.is_open:
+            was_silent = self._silent is not None
+            self._check_connection()
+            if was_silent == (self._silent is not None):
+                return
+        self._end.unpark_all()
 
     def _check_connection(self) -> None:
         self._check_at = trio.current_time() + self._check_every_s
-        if self._phase is not None:  # also after a stall, a ping gets most of the interval for its answer
-            self._check_at = self._in_phase_after(self._check_at - self._check_every_s / 4)
         silent = None
         for check in (self._ping_unless_lively, self._check):
             try:
