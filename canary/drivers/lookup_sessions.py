@@ -13,7 +13,7 @@ from typing import Protocol
 import trio
 
 KEPT_S = 50.0
-"""How long a session is used. It may send no pings, and proxies close a silent connection after a minute."""
+"""How long an unused session is kept, because proxies close a silent connection after a minute."""
 
 SAMPLING_S = 60.0
 """For this long after a failed lookup behind a load balancer, no session is kept."""
@@ -24,18 +24,28 @@ class _LookupSession(Protocol):
     def is_open(self) -> bool: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _KeptSession[S: _LookupSession]:
     key: Hashable
     session: S
     closing: AsyncExitStack
-    until_at: float
+    ends_at: float
+    used_at: float = inf
+
+    @property
+    def until_at(self) -> float:
+        return min(self.ends_at, self.used_at + KEPT_S)
 
 
 class LookupSessions[S: _LookupSession]:
-    """The sessions of one shard."""
+    """The sessions of one shard.
 
-    def __init__(self) -> None:
+    One at a node's own address is used for `life_s`. They send no pings, so pass more than the default only
+    if the chat expects none.
+    """
+
+    def __init__(self, life_s: float = KEPT_S) -> None:
+        self._life_s = life_s
         self._idle: list[_KeptSession[S]] = []
         self._sampling_until_at = -inf
 
@@ -53,8 +63,9 @@ class LookupSessions[S: _LookupSession]:
             try:
                 if kept is None:
                     closing = await stack.enter_async_context(AsyncExitStack())
+                    life_s = KEPT_S if is_balanced else self._life_s
                     kept = _KeptSession(
-                        key, await open_session(closing), closing, trio.current_time() + KEPT_S
+                        key, await open_session(closing), closing, trio.current_time() + life_s
                     )
                 else:
                     self._idle.remove(kept)
@@ -65,6 +76,7 @@ class LookupSessions[S: _LookupSession]:
                     self._sampling_until_at = trio.current_time() + SAMPLING_S
                 raise
             if not self._is_sampling:
+                kept.used_at = trio.current_time()
                 self._idle.append(kept)
                 stack.pop_all()
 

@@ -15,9 +15,9 @@ from canary.events import Canary, CanaryName
 class Reader:
     """Reads once a second. Each new session gets the other one of two nodes."""
 
-    def __init__(self, node: str = "") -> None:
+    def __init__(self, node: str = "", life_s: float = KEPT_S) -> None:
         self._asker = Canary(CanaryName("reader"), "here", "chat", "http://door", sends=True, node=node)
-        self._sessions, self._nodes = LookupSessions(), cycle(["n1", "n2"])
+        self._sessions, self._nodes = LookupSessions(life_s), cycle(["n1", "n2"])
         self.opened = self.closed = 0
 
     async def _open(self, stack):
@@ -52,3 +52,20 @@ async def test_at_a_listed_node_only_a_failed_session_is_replaced(failing, sessi
     reader = Reader(node="n1")
     await reader.failures(KEPT_S - 1, failing)
     assert reader.opened == sessions
+
+
+@pytest.mark.parametrize(("node", "sessions"), [("n1", 1), ("", 3)])
+async def test_only_a_session_at_a_listed_node_gets_a_longer_life(node, sessions, autojump_clock):
+    reader = Reader(node, life_s=3 * KEPT_S)
+    await reader.failures(3 * KEPT_S - 1)
+    assert reader.opened == sessions
+
+
+async def test_a_session_is_replaced_after_a_pause_and_at_the_end_of_its_life(autojump_clock):
+    reader = Reader("n1", life_s=3 * KEPT_S)
+    await reader.failures(1)
+    await trio.sleep(KEPT_S)
+    await reader.failures(1)
+    assert (reader.opened, reader.closed) == (2, 1)
+    await reader.failures(3 * KEPT_S)
+    assert (reader.opened, reader.closed) == (3, 2)

@@ -36,6 +36,9 @@ from canary.drivers.network import Network, through_first
 from canary.drivers.websocket import logging_in
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId
 
+LOOKUP_SESSION_LIFE_S = 600.0
+"""Centrifugo sends the pings itself, and a new session costs as much CPU time as many lookups."""
+
 
 class CentrifugoDriver(CentrifugoProbes):
     """The `canary.drivers.Driver` for Centrifugo, with one websocket for each canary.
@@ -49,7 +52,7 @@ class CentrifugoDriver(CentrifugoProbes):
         self._period_s = period_s
         self._sessions: defaultdict[tuple[CanaryName, str], list[CentrifugoSession]] = defaultdict(list)
         """By user and address: the sessions that receive heartbeats, oldest first."""
-        self._lookups = LookupSessions[CentrifugoSession]()
+        self._lookups = LookupSessions[CentrifugoSession](LOOKUP_SESSION_LIFE_S)
         self._authors = FirstAuthors()
         self._recent = RecentHeartbeats()
         self._offsets: defaultdict[str, LiveOffsets] = defaultdict(LiveOffsets)
