@@ -132,13 +132,24 @@ class ConnectSchedule:
         if self.is_in_burst(now):
             intervals_s = dict.fromkeys([*self.members(), *self._is_failing], BURST_EVERY_S)
             return self._overdue(intervals_s, now)
-        intervals_s = {client: self._interval_s(client) for client in self._is_failing}
+        intervals_s = {client: self._interval_s(client) for client in self._followed()}
         due = self._overdue(intervals_s, now)
         if due and not self._is_in_doubt():  # the failure is over
             self._is_failing.clear()
             self._failing_nodes.clear()
             return []
         return due
+
+    def _followed(self) -> list[Client]:
+        """Return the canaries that make follow-ups.
+
+        Behind a load balancer, the attempts of members show the same as those of the others, and only they
+        count for the share. So the others leave them the budget, which timeouts make small.
+        """
+        failing = [client for client, is_failing in self._is_failing.items() if is_failing]
+        if any(client.canary.member and client.canary.is_balanced for client in failing):
+            return [client for client in self._is_failing if client.canary.member]
+        return list(self._is_failing)
 
     def _interval_s(self, client: Client) -> float:
         if not self._is_failing[client]:

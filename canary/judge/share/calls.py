@@ -21,6 +21,7 @@ from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
 from canary.judge.record.history import TrialHistory, is_rate_limited
 from canary.judge.record.rates import last_stretch, since_last_node_change
+from canary.judge.share.leading import SAMPLES_MIN
 from canary.judge.share.rows import Result
 from canary.judge.timeline import Timeline, restarts
 
@@ -70,6 +71,17 @@ def _until_last_failure(calls: Sequence[Tried]) -> Sequence[Tried]:
     """
     failed = [number for number, call in enumerate(calls) if call.error]
     return calls[: failed[-1] + 1] if failed else calls
+
+
+def between_failures(results: Sequence[Result]) -> Sequence[Result]:
+    """Return the tests between the first and the last affected one, if their share will be stated.
+
+    During an alarm, a sample begins and ends with a failure by construction. These two would raise its share:
+    from a third to 39 % in 25 calls.
+    """
+    affected = [number for number, result in enumerate(results) if result.is_affected]
+    is_mixed = 2 < len(affected) < len(results)
+    return results[affected[0] + 1 : affected[-1]] if is_mixed and len(results) >= SAMPLES_MIN else results
 
 
 def _samples(calls: Sequence[Tried]) -> Sequence[Tried]:

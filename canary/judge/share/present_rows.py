@@ -34,8 +34,8 @@ from canary.events import (
     ShardResults,
 )
 from canary.judge.ledger.reached import is_no_chance
-from canary.judge.record.rates import CHANGED, contrast
-from canary.judge.share.calls import call_result, call_tests, session_tests, suspect_nodes
+from canary.judge.record.rates import CHANGED, DIFFERENT, contrast
+from canary.judge.share.calls import between_failures, call_result, call_tests, session_tests, suspect_nodes
 from canary.judge.share.leading import (
     TESTS_MIN,
     harm_within_row,
@@ -80,7 +80,8 @@ def shard_results(reading: Reading, before: ShardResults, has_history: bool) -> 
     suspects = suspect_nodes(lost, reading.tests.history, timeline, shard, since_at)
     lost_at = max((node.wall - reading.offset_s for node in suspects), default=-inf)
     recent = _recent_rows(reading, before.recent, has_history, lost_at)
-    worst = worst_rows(recent, [row for row in before.worst if not _has_moved_out(row, reading)])
+    kept = [_cut_at_change(reading, row, recent) for row in before.worst if not _has_moved_out(row, reading)]
+    worst = worst_rows(recent, kept)
     connected = timeline.connected_nodes(shard)
     untested = sorted(_addressed_nodes(reading) - {node.name for node in connected})
     return ShardResults(
@@ -102,6 +103,21 @@ def _has_moved_out(row: ResultRow, reading: Reading) -> bool:
     alarms = Alarms(reading.alarms.own | reading.failure.kinds, reading.alarms.other)
     was_counted_here = row.hurts and row.alarm is not RowAlarm.OTHER
     return was_counted_here and kind is not None and alarms.of(kind) is RowAlarm.OTHER
+
+
+def _cut_at_change(reading: Reading, known: ResultRow, recent: Sequence[ResultRow]) -> ResultRow:
+    """Return an earlier sample of calls without those that the present one counts.
+
+    A sample begins anew when its failure rate has changed. That is noticed many calls later, and the earlier
+    sample has been diluted by them.
+    """
+    row = next((row for row in recent if row.activity is known.activity), known)
+    do_overlap = known.from_wall < row.from_wall < known.until_wall
+    if not (do_overlap and is_sample(known) and is_sample(row) and known.kind is row.kind):
+        return known
+    aspect = Aspect.CONNECT if row.activity is Activity.CONNECT else Aspect.READ
+    earlier = _call_row(reading, row.activity, aspect, known, until_at=row.from_wall - reading.offset_s)
+    return earlier if earlier.hurts else known
 
 
 def _lost_nodes(reading: Reading) -> list[LostNode]:
@@ -165,9 +181,14 @@ def _connect_row(reading: Reading, before: ResultRow | None, lost_at: float) -> 
 
 
 def _call_row(
-    reading: Reading, activity: Activity, aspect: Aspect, before: ResultRow | None, changed_at: float = -inf
+    reading: Reading,
+    activity: Activity,
+    aspect: Aspect,
+    before: ResultRow | None,
+    changed_at: float = -inf,
+    until_at: float = inf,
 ) -> ResultRow:
-    calls = reading.tests.history.calls[reading.shard, aspect]
+    calls = [call for call in reading.tests.history.calls[reading.shard, aspect] if call.began_at < until_at]
     since_at = max(reading.since_at - reading.round_s, changed_at)
     results = call_tests(
         calls, reading.timeline, reading.shard, since_at, reading.has_alarm(activity), reading.now
@@ -184,6 +205,8 @@ def _call_row(
         bool(results) and reading.shard in reading.timeline.balanced and results[-1].is_affected
     )
     window = Window(results, from_at, results[-1].due_at + ROUNDING_S if ends_with_failure else reading.now)
+    if ends_with_failure and reading.has_alarm(activity):
+        window = window._replace(results=between_failures(results))
     is_partial = bool(_addressed_nodes(reading) - {result.receiver_node for result in results})
     return replace(_row_of_clients(reading, activity, window), usual_s=usual_s, is_partial=is_partial)
 
@@ -324,8 +347,14 @@ def _worse_of(row: ResultRow, known: ResultRow | None) -> ResultRow:
             return known
         if row.share >= known.share or not _has_share_changed(known, row):
             return replace(row, is_steady=known.is_steady)
+    elif is_sample(row) and has_share(known) and not has_share(row) and not _differ(known, row):
+        return known  # a new sample begins with a failure, as after a restart of the agent
     worse = max(known, row, key=lambda rival: (harm_within_row(rival), rival.affected))
     return replace(worse, is_steady=known.is_steady and is_about_equal(row.share, known.share))
+
+
+def _differ(one: ResultRow, other: ResultRow) -> bool:
+    return contrast(Rate(one.affected, one.tests), Rate(other.affected, other.tests)) >= DIFFERENT
 
 
 def _has_share_changed(known: ResultRow, extended: ResultRow) -> bool:
