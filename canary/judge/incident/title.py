@@ -5,7 +5,8 @@ and then by `GRAVITY`. The kinds of the others are listed in `also`. A symptom c
 
 * it seems to have another cause;
 * the incident fails, and the symptom is not *present* any more, or has only just begun;
-* the incident has stopped, and the symptom was brief, as a few failures during a repair are.
+* the incident has stopped, and the symptom was brief, as a few failures during a repair are;
+* the incident has stopped, and the symptom came from a restart of the agent.
 
 If a whole shard is down, the lost sessions have the title.
 
@@ -123,7 +124,8 @@ def choose_title(
     every = _describable(symptoms.values())
     # The cause is found anew when the place changes, and may then lack the symptom that paged first.
     first = [one for one in every if one.alarm is tests.first.kind and one.ceded_at == -inf]
-    overall = _overall_leader([*_of_own_cause(every, cause), *first], before)
+    rivals = [one for one in (*_of_own_cause(every, cause), *first) if not _is_by_restart(tests, one)]
+    overall = _overall_leader(rivals or every, before)
     present = _describable(_present(tests, symptoms, course, before.episodes)) if course.is_failing else []
     if present:
         summaries = {symptom.alarm: symptom.present for symptom in present}
@@ -177,6 +179,16 @@ def _describable(symptoms: Iterable[Symptom]) -> list[Symptom]:
 def _of_own_cause(symptoms: list[Symptom], cause: Attribution) -> list[Symptom]:
     own = [symptom for symptom in symptoms if cause.owns(symptom.alarm) or not symptom.location.scope.rules]
     return own or symptoms
+
+
+def _is_by_restart(tests: FailureTests, symptom: Symptom) -> bool:
+    """Return True if the canaries lack sessions only because the agent restarted while none could be opened.
+
+    The sessions of users have not broken then.
+    """
+    is_new = symptom.alarm is Kind.DETACHED and Kind.DETACHED not in tests.first.kinds
+    is_from_start = symptom.begin_at <= tests.shared.timeline.started_at + tests.period_s
+    return is_new and is_from_start and Kind.UNCONNECTABLE in tests.first.kinds
 
 
 def _present(tests: FailureTests, symptoms: Symptoms, course: Course, before: Episodes) -> list[Symptom]:

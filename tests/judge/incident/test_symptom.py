@@ -199,9 +199,17 @@ def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
 @pytest.mark.parametrize(("gaps", "has_stopped"), [(1, True), (50, False)])
 def test_a_long_gap_is_no_end_of_a_partial_loss_that_has_had_many_gaps(gaps, has_stopped):
     """At a loss of 10 %, one of 200 gaps has 50 clean trials."""
-    one = recovery(0.1)
+    one = replace(recovery(0.1), known_failures=50)
     for failed in ([False] * 9 + [True]) * gaps + [False] * 50:
         one = one.after_failure() if failed else one.after_success()
+    assert one.has_stopped is has_stopped
+
+
+@pytest.mark.parametrize(("failures", "has_stopped"), [(4, False), (100, True)])
+def test_a_rate_from_few_failures_needs_more_clean_trials(failures, has_stopped):
+    one = replace(recovery(1 / 3), known_failures=failures)
+    for _ in range(13):
+        one = one.after_success()
     assert one.has_stopped is has_stopped
 
 

@@ -17,14 +17,17 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
     [
         ("plain", 5066),  # chance sends 14 reads in a row past the faulty one of three nodes
         ("plain", 95587737),  # 30 % of the sends fail, but none of the 12 soon after the page
+        ("plain", 62447464),  # the same, after only four failures
         ("flapping", 707),
         ("phases", 708),  # lost messages become slow ones
+        ("phases", 70008),  # one of twelve nodes is slow, and then refuses its rare sends
         ("partial", 709),
         ("429", 703),  # sends fail for a minute too
         ("age", 4),
         ("stall", 705),  # just after a partial repair
         ("stall", 2028),  # reads go on timing out at one of two faulty nodes
         ("restart", 706),
+        ("restart", 70153),  # no read of the new run is answered by the node that still fails
     ],
 )
 def test_the_messages_keep_the_rules(kind, seed):
@@ -34,6 +37,17 @@ def test_the_messages_keep_the_rules(kind, seed):
 def test_the_messages_that_a_repair_reorders_do_not_take_the_title():
     played = play(draw_kind("partial", 2004), 2004)
     assert "messages arrived late" in played.messages[-1].headline
+
+
+@pytest.mark.parametrize(("kind", "seed"), [("partial", 70016), ("stall", 70040), ("restart", 70097)])
+def test_a_partial_repair_does_not_lower_the_worst_share_of_calls(kind, seed):
+    played = play(draw_kind(kind, seed), seed)
+    assert played.messages[-1].share == pytest.approx(2 / 3, abs=0.15)
+
+
+def test_a_restart_while_logins_fail_does_not_end_as_lost_connections():
+    played = play(draw_kind("restart", 70020), 70020)
+    assert "new connections failed" in played.messages[-1].headline
 
 
 def test_a_relapse_does_not_call_its_node_untested():

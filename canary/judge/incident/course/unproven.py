@@ -6,7 +6,8 @@ each symptom. This module finds what that count misses:
 
     lacking   a test that must succeed before the incident recovers or is resolved:
               at a node that has failed; of the last call that has failed, and behind a load balancer of
-              one at each node; of a session that outlives the age at which the others broke
+              one at each node; of the last send at a faulty node; of a session that outlives the age at
+              which the others broke
     awaited   a result that is about to come, and may be a failure. It only delays the recovery
 
 A *call* is an attempt to connect or a read. A failed call is *held* for up to half a minute before it becomes
@@ -119,6 +120,7 @@ def find_unproven(
             f"no connection has lasted longer than {age_limit.age_s:.0f} s, at which age they broke"
         )
     lacking += _failed_last_calls(tests, stated, neighbours)
+    lacking += _failed_last_sends(tests, symptoms, stated, neighbours)
 
     awaited = list(witnessed.reasons)
     if tests.has_young_sessions(now):
@@ -155,9 +157,7 @@ def _failed_last_calls(tests: FailureTests, stated: Outline, neighbours: Neighbo
     """
     timeline = tests.shared.timeline
     from_at = stated.onset_wall - tests.wall_offset_s - GAP_MAX_S
-    reported = {
-        kind for neighbour in neighbours.beside if not neighbour.has_stopped for kind in neighbour.kinds
-    }
+    reported = _reported_kinds(neighbours)
     for shard in tests.shards:
         connected_nodes = {session.node for session in timeline.open_sessions(shard)}
         blamed_nodes = connected_nodes.intersection(scope_nodes(stated.scope))
@@ -175,6 +175,30 @@ def _failed_last_calls(tests: FailureTests, stated: Outline, neighbours: Neighbo
                     yield f"none of the {NOUNS[aspect]} since the last failure has reached {min(skipped)}"
 
 
+def _failed_last_sends(
+    tests: FailureTests, symptoms: Symptoms, stated: Outline, neighbours: Neighbours
+) -> Iterator[str]:
+    """Yield a reason for each node of the scope whose last send has failed, after the failure itself ended.
+
+    The node may now fail in another way. Among many nodes it sends seldom, so that has not paged yet.
+    """
+    timeline = tests.shared.timeline
+    if tests.shared.is_of_probes or not (blamed_nodes := scope_nodes(stated.scope)):
+        return
+    reported = _reported_kinds(neighbours)
+    sends = tests.shared.history.since(Aspect.SEND, last_failure_at(symptoms))
+    for shard in tests.shards:
+        last_faults = {send.labels.sender.node: send.fault for send in sends if send.labels.shard == shard}
+        connected_nodes = {session.node for session in timeline.open_sessions(shard)}
+        for node in sorted(connected_nodes.intersection(blamed_nodes)):
+            if (fault := last_faults.get(node)) and fault not in reported:
+                yield f"the last of the {NOUNS[Aspect.SEND]} at {node} has failed"
+
+
+def _reported_kinds(neighbours: Neighbours) -> set[Kind]:
+    return {kind for neighbour in neighbours.beside if not neighbour.has_stopped for kind in neighbour.kinds}
+
+
 def _is_of_calls(stated: Outline) -> bool:
     return all(ASPECTS[kind] in CALL_RULES for kind in (stated.kind, *stated.also))
 
@@ -187,6 +211,8 @@ def _skipped_nodes(calls: Sequence[Tried], connected_nodes: Set[str]) -> set[str
     """
     later = list(takewhile(lambda call: not call.error, reversed(calls)))
     nodes = {call.node for call in calls} - {UNKNOWN}
+    if not nodes.isdisjoint(connected_nodes):  # calls and sessions use the same names
+        nodes |= connected_nodes - {UNKNOWN}  # a node whose calls time out has answered none
     skipped = nodes - {call.node for call in later}
     counted = len(later) if skipped.isdisjoint(connected_nodes) else len(later) // 2
     return set() if not skipped or is_no_chance(len(nodes), counted) else skipped

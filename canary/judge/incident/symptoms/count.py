@@ -332,7 +332,7 @@ def _dated(
     ]
     return replace(
         symptom,
-        recovery=recovery,
+        recovery=replace(recovery, known_failures=len(times_at)),
         onset_at=tally.onset_at,
         begin_at=min(tally.began_at, called_from_at),
         last_failure_at=last_at,

@@ -8,12 +8,12 @@ As clean trials add up, a failure has *stopped*, which lets its incident become 
 one for *sparse* trials, such as probes, which takes more time and fewer trials.
 
     clean trials in a row, after a loss of     90 %    20 %     2 %    quiet time
-    stopped                                       2      21     228    `STOPPED_S`, which the course checks
+    stopped, if the rate is well known            2      21     228    `STOPPED_S`, which the course checks
     over, in the usual way                       28     138    1722    the hold time
     over, with sparse trials                      8      44     459    the hold time and `SPARSE_WAIT_S`
 """
 
-from math import ceil, floor, inf, log
+from math import ceil, exp, floor, inf, lgamma, log
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -39,6 +39,9 @@ RATE_MAX = 0.9
 ALARM_TRIALS = 2
 """In the estimated rate, the rate of the alarm counts as only this number of trials. It is too high on
 average, because a run of failures is what raises an alarm."""
+
+FAILURES_MIN = 4
+"""A rate counts as estimated from at least so many failures. That of an earlier run has no count."""
 
 LATE_TOLERATED = 0.02
 """Share of late arrivals in health: 1 % exceed the learned q99 by definition, and normal latency may drift to
@@ -66,7 +69,20 @@ def tolerated_share(alarm: Kind, detection: Detection) -> float:
 
 def clean_needed(loss: float, chance: float) -> int:
     """Return the fewest clean trials in a row that the failure rate `loss` gives with at most this chance."""
-    return ceil(round(log(chance) / log(1 - loss), 6))
+    return ceil(round(log(chance) / log(1 - min(loss, RATE_MAX)), 6))
+
+
+def chance_of_run(clean: int, loss: float, failures: int) -> float:
+    """Return the chance of so many clean trials in a row, if the rate `loss` was estimated from `failures`.
+
+    The true rate may be lower, the more so the fewer they are. So this is the beta-binomial probability. With
+    an estimate of a third, 12 clean trials have a chance of 0.8 % after many failures, and 6 % after five.
+    """
+    if loss >= 1:
+        return 0.0
+    successes = failures / loss - failures
+    trials = successes + failures - 1  # the trials end with a failure by construction
+    return exp(lgamma(successes + clean) - lgamma(successes) - lgamma(trials + clean) + lgamma(trials))
 
 
 class _WayToEnd(NamedTuple):
@@ -142,6 +158,8 @@ class Recovery(Struct, frozen=True, gc=False):
     """The failure rate inside the scope. That of an alarm may be of a wider place."""
     fixed_loss: float | None = None
     """If set, it replaces the estimate."""
+    known_failures: int = 0
+    """The failures on which the estimate rests, also those before the alarm."""
     failures: int = 0
     trials: int = 0
     """The trials up to the last failed one. With `clean`, these are all trials."""
@@ -240,9 +258,11 @@ class Recovery(Struct, frozen=True, gc=False):
         # 1/n^2 of the chance. The sum over all gaps then stays below three times STOPPED_CHANCE.
         chance = STOPPED_CHANCE / max(self.gaps, 1) ** 2
         # Soon after an alarm, `loss` rests on few trials. The rate in the scope counts the earlier ones too.
-        needed = clean_needed(min(self.loss, max(self.scope_loss or 1.0, self.tolerated), RATE_MAX), chance)
+        loss = min(self.loss, max(self.scope_loss or 1.0, self.tolerated))
         # The trials of one message succeed together, and one message may be luck.
-        return self.clean > self.trials_per_message and self.clean >= needed
+        if self.clean <= self.trials_per_message or self.clean < clean_needed(loss, chance):
+            return False
+        return chance_of_run(self.clean, loss, max(self.known_failures, FAILURES_MIN)) <= STOPPED_CHANCE
 
     def is_over(self, now: float, hold_s: float, is_lenient: bool = False) -> bool:
         """Return True if the failure is over. With `is_lenient`, the sparse way needs fewer trials."""
@@ -260,9 +280,7 @@ class Recovery(Struct, frozen=True, gc=False):
 
     def _ways(self, hold_s: float, is_lenient: bool) -> tuple[_WayToEnd, _WayToEnd]:
         usual = _WayToEnd(hold_s, ceil(log(ODDS_TO_RESOLVE / self.odds, self._odds_of_success)))
-        needed = (
-            self.clean_needed(SPARSE_CHANCE) if is_lenient else clean_needed(self.loss / 2, SPARSE_CHANCE)
-        )
+        needed = clean_needed(self.loss if is_lenient else self.loss / 2, SPARSE_CHANCE)
         return usual, _WayToEnd(hold_s + SPARSE_WAIT_S, max(needed - self.clean, 0))
 
     @property
