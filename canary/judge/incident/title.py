@@ -128,15 +128,15 @@ def choose_title(
     overall = _overall_leader(rivals or every, before)
     present = _describable(_present(tests, symptoms, course, before.episodes)) if course.is_failing else []
     if present:
-        summaries = {symptom.alarm: symptom.present for symptom in present}
-        down = outages.present if Kind.DETACHED in summaries else ()
+        down = outages.present if any(one.alarm is Kind.DETACHED for one in present) else ()
+        summaries = {one.alarm: _as_users_see(tests, one, one.present, down) for one in present}
         if down:
             lost = summaries[Kind.DETACHED]
             summaries[Kind.DETACHED] = replace(lost, scope=outages.without_returned_nodes(lost.scope))
         leader = _present_leader(tests, present, down, cause, course)
         kinds = set[Kind]()
     else:
-        summaries = {symptom.alarm: symptom.past for symptom in every}
+        summaries = {one.alarm: _as_users_see(tests, one, one.past, ()) for one in every}
         down, leader = outages.worst, overall
         kinds = tests.first.kinds - {tests.first.kind}  # those of an earlier run stay listed
     kinds.update(summary.kind for summary in summaries.values())
@@ -187,8 +187,17 @@ def _is_by_restart(tests: FailureTests, symptom: Symptom) -> bool:
     The sessions of users have not broken then.
     """
     is_new = symptom.alarm is Kind.DETACHED and Kind.DETACHED not in tests.first.kinds
-    is_from_start = symptom.begin_at <= tests.shared.timeline.started_at + tests.period_s
-    return is_new and is_from_start and Kind.UNCONNECTABLE in tests.first.kinds
+    if not is_new or Kind.UNCONNECTABLE not in tests.first.kinds:
+        return False
+    return symptom.begin_at <= tests.shared.timeline.started_at + tests.shared.session_down_s(tests.shards)
+
+
+def _as_users_see(
+    tests: FailureTests, symptom: Symptom, summary: SymptomSummary, down: Sequence[Outage]
+) -> SymptomSummary:
+    """Return `summary` as a failure to connect, if it comes from a restart and some canary has a session."""
+    is_renamed = _is_by_restart(tests, symptom) and not any(outage.is_total for outage in down)
+    return replace(summary, kind=Kind.UNCONNECTABLE) if is_renamed else summary
 
 
 def _present(tests: FailureTests, symptoms: Symptoms, course: Course, before: Episodes) -> list[Symptom]:
@@ -323,7 +332,7 @@ def _next_episodes(
         )
         first_wall = max(first_wall, course.onset_wall)
         last_wall = max(_last_wall(tests, symptom, course), first_wall)
-        summary, known = symptom.present, ending.get(symptom.alarm)
+        summary, known = _as_users_see(tests, symptom, symptom.present, down), ending.get(symptom.alarm)
         if known is None:
             if before.ended or before.present or present:
                 changes_wall.append(first_wall)

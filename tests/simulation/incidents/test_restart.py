@@ -41,7 +41,8 @@ class Chat(simulated.Chat):
         return next(node for node in self.nodes if node.name in URL.get())
 
 
-def test_it_stays_one_incident_with_the_whole_duration(tmp_path):
+@pytest.mark.parametrize("refusal", ["timed out", "refused"])
+def test_it_stays_one_incident_with_the_whole_duration(refusal, tmp_path):
     played, clock, random = Played(None), VirtualClock(), Random(1)
     chat = Chat(3, random, clock)
     configuration = CONFIGURATION.partition('url = "https://chat')[0] + NODES
@@ -50,7 +51,7 @@ def test_it_stays_one_incident_with_the_whole_duration(tmp_path):
         async with running_agent(played, chat, random, tmp_path / "canary.sqlite", configuration):
             await trio.sleep_until(30)
             chat.nodes[1].defects = dict.fromkeys(("send", "history"), ("refused", 1.0))
-            chat.nodes[1].defects |= {"receive": ("lost", 1.0), "login": ("timed out", 1.0)}
+            chat.nodes[1].defects |= {"receive": ("lost", 1.0), "login": (refusal, 1.0)}
             await trio.sleep_until(100)
         async with running_agent(played, chat, random, tmp_path / "canary.sqlite", configuration):
             await trio.sleep_until(180)
@@ -62,4 +63,5 @@ def test_it_stays_one_incident_with_the_whole_duration(tmp_path):
     last = played.messages[-1]
     assert len({message.subject for message in played.messages}) == 1
     assert last.stage == "RESOLVED"
+    assert not any("stay connected" in f"{one.headline} {one.data['description']}" for one in played.messages)
     assert last.wall("last_failure") - last.wall("onset") == pytest.approx(150, abs=TIME_ERROR_S)
