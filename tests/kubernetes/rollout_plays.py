@@ -18,6 +18,8 @@ RECOVERING_S_MAX = {"api": 60, "dns": 90}
 PAGE_MEDIAN_S_MAX = 20
 CUT_OFF_S_MAX = 15
 STATUS_OK_S = 60
+SERVED_S = 20
+"""A rollout is undone only when a bad pod has served so long. A StatefulSet first waits for `preStop`."""
 DELETION_NOISE_S = 5
 """How much the time to delete a pod varies on a busy node. A pod that waited for canary would take 60 s."""
 
@@ -172,10 +174,15 @@ def _roll_out_and_undo(stage: Stage, fault: str, undo_after_s: int) -> str:
     healthy = roll_out(stage, fault)
     began_at = time.time()
     time.sleep(undo_after_s)
+    eventually(lambda: any(_has_served(pod) for pod in stage.pods() if pod.revision != healthy))
     undo(stage, healthy)
     stage.note_users(began_at)
     time.sleep(CALM_S)  # an incident may yet open
     return healthy
+
+
+def _has_served(pod: Pod) -> bool:
+    return pod.ready_at is not None and time.time() >= pod.ready_at + SERVED_S
 
 
 def _measured(figures: Figures) -> str:
