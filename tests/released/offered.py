@@ -41,9 +41,7 @@ def parameters(thing: Any) -> dict[str, inspect.Parameter]:
     try:
         return dict(inspect.signature(thing).parameters)
     except TypeError, ValueError:
-        # Python 3.11 has no signature for a Struct with a field such as `array[float]`.
-        fields, kind = getattr(thing, "__struct_fields__", ()), inspect.Parameter.POSITIONAL_OR_KEYWORD
-        return {name: inspect.Parameter(name, kind, default=None) for name in fields}
+        return {}
 
 
 def _thing(module: str, name: str) -> Iterator[str]:
