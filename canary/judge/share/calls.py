@@ -22,7 +22,8 @@ from canary.judge.ledger.reached import answering_node
 from canary.judge.record.history import TrialHistory, is_rate_limited
 from canary.judge.record.rates import last_stretch, since_last_node_change
 from canary.judge.share.leading import SAMPLES_MIN
-from canary.judge.share.rows import Result
+from canary.judge.share.rows import Result, count_affected
+from canary.judge.share.window import ROUNDING_S
 from canary.judge.timeline import Timeline, restarts
 
 RECENT_S = 30.0
@@ -73,15 +74,17 @@ def _until_last_failure(calls: Sequence[Tried]) -> Sequence[Tried]:
     return calls[: failed[-1] + 1] if failed else calls
 
 
-def between_failures(results: Sequence[Result]) -> Sequence[Result]:
-    """Return the tests between the first and the last affected one, if their share will be stated.
+def after_first_failure(results: list[Result]) -> list[Result]:
+    """Return the tests after the first affected one, if their share will be stated.
 
-    During an alarm, a sample begins and ends with a failure by construction. These two would raise its share:
-    from a third to 39 % in 25 calls.
+    During an alarm, a sample begins with a failure by construction. That would raise a share of a third by
+    three points in 25 calls.
     """
-    affected = [number for number, result in enumerate(results) if result.is_affected]
-    is_mixed = 2 < len(affected) < len(results)
-    return results[affected[0] + 1 : affected[-1]] if is_mixed and len(results) >= SAMPLES_MIN else results
+    if len(results) < SAMPLES_MIN or count_affected(results) == len(results):
+        return results
+    first_at = next(result.due_at for result in results if result.is_affected)
+    later = [result for result in results if result.due_at > first_at + ROUNDING_S]
+    return later if count_affected(later) else results
 
 
 def _samples(calls: Sequence[Tried]) -> Sequence[Tried]:

@@ -35,7 +35,13 @@ from canary.events import (
 )
 from canary.judge.ledger.reached import is_no_chance
 from canary.judge.record.rates import CHANGED, DIFFERENT, contrast
-from canary.judge.share.calls import between_failures, call_result, call_tests, session_tests, suspect_nodes
+from canary.judge.share.calls import (
+    after_first_failure,
+    call_result,
+    call_tests,
+    session_tests,
+    suspect_nodes,
+)
 from canary.judge.share.leading import (
     TESTS_MIN,
     harm_within_row,
@@ -68,6 +74,9 @@ Calls are seconds apart, so the first that fails may come long after the session
 
 DROPS_COUNT_S = 60.0
 """A dropped session counts in the row connect for at most this long, if its canary is back."""
+
+EARLIER_FAILURES_MIN = 3
+"""Fewer failed calls before a sample are its edge (`after_first_failure`), and no sample of their own."""
 
 NO_ROW = ResultRow(Activity.RECEIVE, RowState.UNTESTED)
 """Stands for a row that has no tests yet."""
@@ -109,7 +118,7 @@ def _cut_at_change(reading: Reading, known: ResultRow, recent: Sequence[ResultRo
     """Return an earlier sample of calls without those that the present one counts.
 
     A sample begins anew when its failure rate has changed. That is noticed many calls later, and the earlier
-    sample has been diluted by them.
+    sample has been diluted by them. If hardly a failure is left, the present sample takes its place.
     """
     row = next((row for row in recent if row.activity is known.activity), known)
     do_overlap = known.from_wall < row.from_wall < known.until_wall
@@ -117,7 +126,7 @@ def _cut_at_change(reading: Reading, known: ResultRow, recent: Sequence[ResultRo
         return known
     aspect = Aspect.CONNECT if row.activity is Activity.CONNECT else Aspect.READ
     earlier = _call_row(reading, row.activity, aspect, known, until_at=row.from_wall - reading.offset_s)
-    return earlier if earlier.hurts else known
+    return earlier if earlier.affected >= EARLIER_FAILURES_MIN else replace(row, is_steady=known.is_steady)
 
 
 def _lost_nodes(reading: Reading) -> list[LostNode]:
@@ -200,13 +209,13 @@ def _call_row(
         usual_s = median_s(call_result(call) for call in healthy)
     bound_s = _slow_call_bound_s(reading, usual_s)
     results = [_slow_if_above(result, bound_s) for result in reading.without_restarts(activity, results)]
-    from_at = min((result.due_at for result in results), default=reading.now)
     ends_with_failure = (
         bool(results) and reading.shard in reading.timeline.balanced and results[-1].is_affected
     )
-    window = Window(results, from_at, results[-1].due_at + ROUNDING_S if ends_with_failure else reading.now)
     if ends_with_failure and reading.has_alarm(activity):
-        window = window._replace(results=between_failures(results))
+        results = after_first_failure(results)
+    from_at = min((result.due_at for result in results), default=reading.now)
+    window = Window(results, from_at, results[-1].due_at + ROUNDING_S if ends_with_failure else reading.now)
     is_partial = bool(_addressed_nodes(reading) - {result.receiver_node for result in results})
     return replace(_row_of_clients(reading, activity, window), usual_s=usual_s, is_partial=is_partial)
 

@@ -232,7 +232,7 @@ def test_failed_reads_name_a_known_node_if_reads_work_at_another(failing, workin
     assert (node and node.name) == named
 
 
-@pytest.mark.parametrize(("failing", "counts"), [(["n1"] * 9, (27, 67)), (["n2", "n3", "n1"] * 3, (8, 8))])
+@pytest.mark.parametrize(("failing", "counts"), [(["n1"] * 9, (28, 68)), (["n2", "n3", "n1"] * 3, (8, 8))])
 def test_failed_reads_in_a_row_are_a_growth_only_if_further_nodes_fail(failing, counts):
     rig = Rig(Kind.UNREADABLE, is_balanced=True)
     for second, node in enumerate([*NODES * 20, *failing], 1):
@@ -241,12 +241,12 @@ def test_failed_reads_in_a_row_are_a_growth_only_if_further_nodes_fail(failing, 
     assert (row.failed, row.tests) == counts
 
 
-def test_the_failures_at_the_edges_of_a_sample_do_not_raise_its_share():
+def test_the_failure_that_begins_a_sample_does_not_raise_its_share():
     rig = Rig(Kind.UNREADABLE, is_balanced=True)
     for second, node in enumerate([*NODES * 8, "n1"], 1):
         rig.call("n1", second, "HTTP 500" if node == "n1" else "", node=node)
     row = rig.measure(26).row(Activity.HISTORY)
-    assert (row.failed, row.tests) == (7, 23)
+    assert (row.failed, row.tests) == (8, 24)
 
 
 @pytest.mark.parametrize(("answering", "lost"), [("n4", []), ("n2", ["n2"]), ("unknown", ["n2"])])
