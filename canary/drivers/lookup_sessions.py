@@ -13,7 +13,10 @@ from typing import Protocol
 import trio
 
 KEPT_S = 50.0
-"""How long an unused session is kept, because proxies close a silent connection after a minute."""
+"""How long an unused session is kept, because proxies close a silent connection after a minute.
+
+Behind a load balancer, it is also the life of a session that is used.
+"""
 
 SAMPLING_S = 60.0
 """For this long after a failed lookup behind a load balancer, no session is kept."""

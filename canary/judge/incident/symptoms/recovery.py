@@ -301,4 +301,4 @@ class Recovery(Struct, frozen=True, gc=False):
 
     def clean_needed(self, chance: float) -> int:
         """Return the shortest run of clean trials that has at most this chance if the failure goes on."""
-        return clean_needed(min(self.loss, RATE_MAX), chance)
+        return clean_needed(self.loss, chance)
