@@ -16,6 +16,7 @@ import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from math import inf
 from typing import Any
 
@@ -58,9 +59,15 @@ def sign_token(claims: Mapping[str, Any], secret: Secret) -> str:
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", UserWarning)  # a short secret: the chat's operator has chosen it
         try:
-            return jwt.encode(dict(claims), jwt.Key.load(secret.reveal(), "HS256"))
+            return jwt.encode(dict(claims), _signing_key(secret.reveal()))
         except jwt.InvalidKeyError as error:
             raise InvalidRequest(f"the secret of this shard cannot sign tokens: {error}") from error
+
+
+@lru_cache
+def _signing_key(secret: str) -> jwt.Key:
+    # Cached, because the library first tries to read it as each kind of public and private key.
+    return jwt.Key.load(secret, "HS256")
 
 
 @dataclass(slots=True)
