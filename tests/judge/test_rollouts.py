@@ -183,7 +183,7 @@ def test_a_chat_that_ends_its_sessions_regularly_does_not_restart():
     assert fleet.diagnosed((OLD_1, OLD_3)).rollout is None
 
 
-@pytest.mark.parametrize(("calls", "is_new"), [(20, False), (21, True)])
+@pytest.mark.parametrize(("calls", "is_new"), [(28, False), (29, True)])
 def test_behind_one_address_a_node_is_new_only_if_chance_would_have_shown_it_before(calls, is_new):
     fleet = Fleet(is_balanced=True)
     fleet.sample(calls)

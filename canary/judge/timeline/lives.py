@@ -25,7 +25,7 @@ NODES_KEPT = 1000
 
 REPLACEMENTS_KEPT = 4
 
-MISSED_CHANCE = 0.01
+MISSED_CHANCE = 0.001
 """The nodes behind one address are known if a further one would have been missed with at most this chance."""
 
 ROLLOUT_S = 600.0
@@ -133,7 +133,7 @@ class NodeLives:
         """Count the last answer as a new choice of the load balancer.
 
         Suppose that 3 nodes are known, and that there are 4. Each choice misses a certain one with the chance
-        3/4, and it can be any of the 4. After 21 choices, the chance that one was missed is below
+        3/4, and it can be any of the 4. After 29 choices, the chance that one was missed is below
         `MISSED_CHANCE`. A node that is first met after that has joined.
         """
         self._samples[shard] += 1
