@@ -20,7 +20,7 @@ from canary.events import (
 )
 from canary.events.alarms import APART_S
 from canary.functions import TEXT
-from canary.judge.share.leading import has_share
+from canary.judge.share.leading import has_share, is_sample
 from canary.judge.share.rows import NOT_IN_TIME, counted_kinds
 from canary.judge.share.sums import has_vacant_nodes
 from canary.outputs.briefing.figures import result_rows, row_kind, row_of_kind
@@ -56,7 +56,11 @@ def rows_symptom(
     """
 
     def is_share_known(row: ResultRow) -> bool:
-        return incident is None or has_share(row, has_vacant_nodes(incident))
+        if incident is None:
+            return True
+        # Calls are too few to show the worst time of a failure, unless all of them failed then.
+        is_peak_unknown = is_over and is_sample(row) and row.share < 1
+        return has_share(row, has_vacant_nodes(incident)) and not is_peak_unknown
 
     row = row_of_kind(rows, kind)
     if row is None:

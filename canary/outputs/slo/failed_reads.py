@@ -16,7 +16,7 @@ HISTORY = "history"
 
 
 def failed_reads(incidents: Iterable[Incident], shard: str) -> list[Down]:
-    """Return the times from the first failed read to the last, each with the share that its alert states."""
+    """Return the times from the first failed read to the last, each with the share of its worst row."""
     return [
         Down(episode.begin_wall, episode.last_wall, _share(incident, shard))
         for incident in incidents

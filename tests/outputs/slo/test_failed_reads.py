@@ -37,7 +37,7 @@ def test_failed_reads_count_for_the_history_although_its_probes_have_worked(tmp_
     text, history = report.levels
     assert (text.uptime.availability, text.unread_s) == (1.0, 0.0)
     assert (history.uptime.down_s, history.result) == (pytest.approx(40, abs=1), ObjectiveResult.MISSED)
-    assert "33% of history reads failed" in render_markdown(report)
+    assert "history reads failed, from" in render_markdown(report)
 
 
 def test_without_probes_of_the_history_its_time_down_is_stated_beside_the_text(tmp_path):

@@ -42,7 +42,21 @@ def test_the_messages_that_a_repair_reorders_do_not_take_the_title():
 @pytest.mark.parametrize(("kind", "seed"), [("partial", 70016), ("stall", 70040), ("restart", 70097)])
 def test_a_partial_repair_does_not_lower_the_worst_share_of_calls(kind, seed):
     played = play(draw_kind(kind, seed), seed)
-    assert played.messages[-1].share == pytest.approx(2 / 3, abs=0.15)
+    (results,) = played.stored[-1].fields["measured"]
+    worst = max((row["failed"] + row["slow"]) / row["tests"] for row in results["worst"] if row["tests"])
+    assert worst == pytest.approx(2 / 3, abs=0.15)
+
+
+def test_the_end_states_no_share_of_sampled_calls():
+    """The fault doubles in its last minute, in which too few connections are tested to show that."""
+    played = play(draw_kind("plain", 11865850), 11865850)
+    assert played.messages[0].share is not None
+    assert played.messages[-1].headline.startswith("chat: new connections failed")
+
+
+def test_two_new_nodes_that_deliver_nothing_are_no_fault_of_new_connections():
+    played = play(draw_kind("plain", 62447395), 62447395)
+    assert not any("new connections" in one.briefing["where"] for one in played.messages)
 
 
 def test_a_restart_while_logins_fail_does_not_end_as_lost_connections():
