@@ -19,6 +19,9 @@ from canary.judge.ledger.sessions import Sessions
 
 ALL_ORACLES = tuple(Oracle)
 
+FINISHED_KEPT_S = 3600.0
+"""Probes and slow heartbeats would take many hours to fill their tables, in which the agent would grow."""
+
 
 class EntryTable:
     """The entries of all heartbeats. The arguments are those of `Ledger`."""
@@ -43,8 +46,8 @@ class EntryTable:
         self.round_trips = RoundTrips()
         self.open: dict[HeartbeatId, LedgerEntry] = {}
         self.finished: OrderedDict[HeartbeatId, LedgerEntry | Completed] = OrderedDict()
-        """The latest `kept` finished heartbeats. For nearly all, the compact record is enough, which saves
-        memory. `find` makes an entry from it again if a further fact comes."""
+        """The latest `kept` finished heartbeats, of at most `FINISHED_KEPT_S`. For nearly all, the compact
+        record is enough, which saves memory. `find` makes an entry from it again if a further fact comes."""
 
     def set_routes(self, routes: Iterable[Route]) -> None:
         self.senders |= self._senders_of(routes)
@@ -75,8 +78,12 @@ class EntryTable:
         """Move the entry from the open to the finished ones."""
         if self.open.pop(entry.heartbeat.id, None):
             self.finished[entry.heartbeat.id] = compact_replacement(entry) or entry
-            if len(self.finished) > self._kept:
-                self.finished.popitem(last=False)
+            self._forget(entry.heartbeat.due_at - FINISHED_KEPT_S)
+
+    def _forget(self, before_at: float) -> None:
+        finished = self.finished
+        while len(finished) > self._kept or next(iter(finished.values())).heartbeat.due_at < before_at:
+            finished.popitem(last=False)
 
     def find(self, heartbeat_id: HeartbeatId) -> LedgerEntry | None:
         """Return the entry of a heartbeat, even if it is finished. None if the heartbeat is unknown."""

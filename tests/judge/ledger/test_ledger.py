@@ -316,6 +316,19 @@ def test_closed_heartbeats_are_kept_up_to_a_limit(monkeypatch):
     assert flags(rig, beats[1]) == {Flag.DUPLICATED}
 
 
+@pytest.mark.parametrize(("age_s", "found"), [(-60, {Flag.DUPLICATED}), (60, set())])
+def test_closed_heartbeats_are_kept_for_an_hour(age_s, found):
+    rig = Rig(receivers=(FAR,))
+    beats = []
+    for at in (0, entry_table.FINISHED_KEPT_S + age_s):
+        rig.until(at)
+        beats.append(rig.send())
+        rig.receive(beats[-1], FAR)
+        rig.until(at + AUDIT_AFTER_S + ANSWER_S)
+    rig.receive(beats[0], FAR)
+    assert flags(rig, beats[0]) == found
+
+
 def test_heartbeats_are_settled_even_if_the_shard_never_answers():
     rig = Rig(store=None, replay=None)
     for second in range(5):
