@@ -514,8 +514,8 @@ async def test_init_writes_a_healthy_configuration(nursery, tmp_path, name):
         assert done.code == 0, done
     if name == "mattermost":
         assert not chat.tokens
-    can_delete = recipe(name).shards[0].driver.removes_heartbeats
-    functions = '["history", "edit", "delete"]' if can_delete else "[]"
+    has_one_account = name in ("mattermost", "rocketchat", "open-webui")  # probes cost no further one
+    functions = '["history", "edit", "delete"]' if has_one_account else "[]"
     assert f"functions = {functions}" in (tmp_path / "regions.toml").read_text()
 
 
