@@ -19,6 +19,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
         ("plain", 95587737),  # 30 % of the sends fail, but none of the 12 soon after the page
         ("plain", 62447464),  # the same, after only four failures
         ("flapping", 707),
+        ("flapping", 19270433),  # it returns for 10 s, and these failed calls are held past the hold time
         ("phases", 708),  # lost messages become slow ones
         ("phases", 70008),  # one of twelve nodes is slow, and then refuses its rare sends
         ("partial", 709),

@@ -87,7 +87,8 @@ class Unproven(Struct, frozen=True, gc=False):
     is_unseen: bool = False
     """True if the canaries no longer meet the failure, although no trials have shown its end."""
     is_under_test: bool = False
-    """True while a search, or the test of an earlier run's failure, may still show that it goes on."""
+    """True while a search, a held call, or the test of an earlier run's failure may still show that it goes
+    on."""
     age_limit: BreakingAge | None = None
     has_had_outage: bool = False
 
@@ -132,6 +133,7 @@ def find_unproven(
     if not awaited and stated.is_failing and _may_still_fail(tests, symptoms, stated, neighbours, now):
         awaited.append("other tests have just failed, or the next one is not done yet")
 
+    held = {kind for shard in tests.shards for kind in _held_calls(tests, shard, now)}
     are_nodes_back = outages.have_ended(now - NODES_BACK_S, last_failure_at(symptoms) - tests.period_s)
     return Unproven(
         witnessed=witnessed,
@@ -141,7 +143,7 @@ def find_unproven(
         is_unseen=witnessed.is_unobserved
         or are_nodes_back
         or _is_unseen(tests, symptoms, stated, neighbours, now),
-        is_under_test=witnessed.is_searching or now < tests.retest_ends_at,
+        is_under_test=witnessed.is_searching or not held.isdisjoint(symptoms) or now < tests.retest_ends_at,
         age_limit=age_limit,
         has_had_outage=bool(stated.outages),
     )
