@@ -49,15 +49,13 @@ def call_tests(
     Only the calls of *members* of the channels count. Any other canary opens no channel, so it may connect
     where no user can.
     """
-    recent_at = max(since_at, now - RECENT_S)
+    from_at = since_at if has_alarm else max(since_at, now - RECENT_S)
     calls = [call for call in calls if timeline.canaries[call.canary].member]
     # After a rate limit, canary makes no call for as long as the chat has asked. So that refusal is still the
     # present result, although it is old.
-    is_waiting = bool(calls) and is_rate_limited(calls[-1]) and calls[-1].at < recent_at
-    if is_waiting and not has_alarm:
+    if calls and is_rate_limited(calls[-1]) and calls[-1].at < from_at:
         counted: Sequence[Tried] = calls[-1:]
     elif shard in timeline.balanced:
-        from_at = since_at if has_alarm else recent_at
         samples = sorted((call for call in calls if call.at >= from_at), key=attrgetter("began_at"))
         counted = _samples(_until_last_failure(samples) if has_alarm else samples)
     else:

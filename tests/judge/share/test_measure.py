@@ -321,6 +321,14 @@ def test_a_rate_limit_counts_if_the_chat_has_answered_with_it_and_not_while_cana
     assert (row.state, row.failed, row.tests, row.code) == (RowState.FAILING, 1, 2, RATE_LIMIT)
 
 
+def test_a_rate_limit_is_the_cause_of_a_failure_that_begins_while_canary_waits():
+    rig = Rig(Kind.UNCONNECTABLE, is_balanced=True)
+    rig.call("n1", -11, "HTTP 429", Aspect.CONNECT, code=RATE_LIMIT)
+    rig.call("n2", 0, "HTTP 429", Aspect.CONNECT, code=RATE_LIMIT, is_unsent=True)
+    row = rig.measure(20).row(Activity.CONNECT)
+    assert (row.state, row.failed, row.code) == (RowState.FAILING, 1, RATE_LIMIT)
+
+
 @pytest.mark.parametrize(("took_s", "state"), [(1.0, RowState.OK), (10.8, RowState.SLOW)])
 def test_a_read_that_takes_longer_than_the_deadline_is_slow_whichever_alarm_is_open(took_s, state):
     rig = Rig(Kind.UNACKED)
