@@ -19,10 +19,10 @@ from tests.support.proving import HANG_S, wait_until
 
 BOOT = """\
 set -e
-root=$1 files=$2 canary=$3 state=$4
+root=$1 files=$2 opt=$3 state=$4
 mount -t tmpfs -o mode=755 tmpfs "$root"
 cd "$root"
-mkdir -p dev etc home old opt/canary proc root run sys tmp usr var/lib var/tmp
+mkdir -p dev etc home old opt proc root run sys tmp usr var/lib var/tmp
 chmod 1777 tmp var/tmp
 for name in bin sbin lib lib32 lib64 libx32; do
     [ ! -L /$name ] || cp -P /$name .
@@ -32,7 +32,7 @@ for name in group ld.so.cache localtime nsswitch.conf os-release passwd; do
 done
 cp -r "$files"/. etc
 mount --bind -o ro /usr usr
-mount --bind -o ro "$canary" opt/canary
+mount --bind -o ro "$opt" opt
 mount --bind "$state" var/lib
 # Only targets that start nothing by themselves.
 mkdir etc/targets
@@ -78,10 +78,10 @@ class Systemd:
 
 
 @contextmanager
-def systemd_running(canary: Path, files: Mapping[str, str]) -> Iterator[Systemd]:
+def systemd_running(opt: Path, files: Mapping[str, str]) -> Iterator[Systemd]:
     """Boot a system for the block, and end all its processes after it.
 
-    `canary` is a folder that the system has as /opt/canary. `files` are files in its /etc: path -> text.
+    `opt` is a folder that the system has as /opt. `files` are files in its /etc: path -> text.
     Skips the test if this machine cannot do it.
     """
     with ExitStack() as stack:
@@ -104,7 +104,7 @@ def systemd_running(canary: Path, files: Mapping[str, str]) -> Iterator[Systemd]
             "boot",
             place / "root",
             place / "etc",
-            canary,
+            opt,
             place / "state",
         ]
         log = stack.enter_context((place / "log").open("w+"))

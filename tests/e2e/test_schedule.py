@@ -3,6 +3,7 @@ container image.
 """
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -234,23 +235,27 @@ privilege.
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Install the wheel and its locked dependencies into a new venv, as the Containerfile does, and return
-    `canary` in it.
+    `canary` in it. The venv and its Python are in one folder, which works wherever it is mounted.
     """
     place = tmp_path_factory.mktemp("image")
-    uv, python = CANARY.parent / "uv", place / "venv/bin/python"
+    uv, venv = CANARY.parent / "uv", place / "canary"
+    python, settings = venv / "bin/python", venv / "pyvenv.cfg"
     assert PYTHON.exists(), "there is no Python that every user can run: python tools/image_python.py"
     shutil.copytree(PYTHON, place / "python", symlinks=True)
     into = ["pip", "install", "-q", "--python", python]
     for command in (
         [sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", place],
-        [uv, "venv", "-q", "--relocatable", "--python", place / "python/bin/python", place / "venv"],
+        [uv, "venv", "-q", "--relocatable", "--python", place / "python/bin/python", venv],
         [uv, *into, "--require-hashes", "-r", ROOT / "deploy/requirements.lock"],
         [uv, *into, "--no-deps", "--no-index", place / f"canary_fleet-{__version__}-py3-none-any.whl"],
     ):
         done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, timeout=300)
         assert done.returncode == 0, done.stdout + done.stderr
+    python.unlink()
+    python.symlink_to("../../python/bin/python")
+    settings.write_text(re.sub(r"home = .*\n", "", settings.read_text()))  # Python then follows the link
     open_to_all(place)
-    return place / "venv/bin/canary"
+    return venv / "bin/canary"
 
 
 def open_to_all(place: Path) -> None:
@@ -356,7 +361,7 @@ def boot(cluster, installed) -> Iterator[Callable[..., Systemd]]:
                 for old, new in changes.items():
                     text = text.replace(old, new)
                 files[f"systemd/system/{name}"] = text
-            return stack.enter_context(systemd_running(installed.parent.parent, files))
+            return stack.enter_context(systemd_running(installed.parents[2], files))
 
         yield go
 
