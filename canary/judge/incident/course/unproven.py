@@ -133,8 +133,9 @@ def find_unproven(
     if not awaited and stated.is_failing and _may_still_fail(tests, symptoms, stated, neighbours, now):
         awaited.append("other tests have just failed, or the next one is not done yet")
 
-    held = {kind for shard in tests.shards for kind in _held_calls(tests, shard, now)}
-    are_nodes_back = outages.have_ended(now - NODES_BACK_S, last_failure_at(symptoms) - tests.period_s)
+    last_at = last_failure_at(symptoms)
+    held = {kind for shard in tests.shards for kind in _held_calls(tests, shard, last_at, now)}
+    are_nodes_back = outages.have_ended(now - NODES_BACK_S, last_at - tests.period_s)
     return Unproven(
         witnessed=witnessed,
         lacking=tuple(lacking),
@@ -303,7 +304,7 @@ def _may_still_fail(
     for shard in tests.shards:
         kinds |= _failures_after(tests, shard, last_at, now).difference(neighbours.paging.get(shard, ()))
         if shard in tests.shared.timeline.balanced:
-            kinds.update(_held_calls(tests, shard, now))
+            kinds.update(_held_calls(tests, shard, -inf, now))
     if all(neighbour.has_stopped for neighbour in neighbours.beside):
         return bool(kinds)
     # Another incident still fails, and probably causes the kinds that this one never had.
@@ -322,12 +323,12 @@ def _retest_wait_s(tests: FailureTests, stated: Outline) -> float:
     return min(2 * tests.period_s + OVERTAKEN_S, RETEST_MAX_S)
 
 
-def _held_calls(tests: FailureTests, shard: str, now: float) -> Iterator[Kind]:
-    """Yield the kinds of which a call has failed so recently that it is still held."""
+def _held_calls(tests: FailureTests, shard: str, after_at: float, now: float) -> Iterator[Kind]:
+    """Yield the kinds of which a call that began after `after_at` has failed, and is still held."""
     shared = tests.shared
     for aspect, rule in CALL_RULES.items():
         held_s = rule.outlast * shared.session_down_s([shard]) + shared.period_s([shard])
-        if aspect in shared.failed_calls.since(shard, began_after=-inf, failed_after=now - held_s):
+        if aspect in shared.failed_calls.since(shard, began_after=after_at, failed_after=now - held_s):
             yield rule.kind
 
 
