@@ -18,6 +18,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
         ("plain", 5066),  # chance sends 14 reads in a row past the faulty one of three nodes
         ("plain", 95587737),  # 30 % of the sends fail, but none of the 12 soon after the page
         ("plain", 62447464),  # the same, after only four failures
+        ("plain", 66464939),  # 30 % of all sends are slow, and chance first points to one node
         ("flapping", 707),
         ("flapping", 19270433),  # it returns for 10 s, and these failed calls are held past the hold time
         ("phases", 708),  # lost messages become slow ones

@@ -123,6 +123,7 @@ def find_unproven(
     lacking += _failed_last_calls(tests, stated, neighbours)
     lacking += _failed_last_sends(tests, symptoms, stated, neighbours)
 
+    last_at = last_failure_at(symptoms)
     awaited = list(witnessed.reasons)
     if tests.has_young_sessions(now):
         awaited.append("the connections of this run are too young to show the failure")
@@ -130,10 +131,11 @@ def find_unproven(
         awaited.append("a test client has just lost its connection")
     if any(symptom.is_awaited for symptom in symptoms.values()):
         awaited.append("a message may be missing")
+    if stated.is_failing and _fails_elsewhere(tests, last_at, now):
+        awaited.append("the same test has just failed at another place")
     if not awaited and stated.is_failing and _may_still_fail(tests, symptoms, stated, neighbours, now):
         awaited.append("other tests have just failed, or the next one is not done yet")
 
-    last_at = last_failure_at(symptoms)
     held = {kind for shard in tests.shards for kind in _held_calls(tests, shard, last_at, now)}
     are_nodes_back = outages.have_ended(now - NODES_BACK_S, last_at - tests.period_s)
     return Unproven(
@@ -285,6 +287,21 @@ def _is_outlived(timeline: Timeline, shards: Collection[str], limit: BreakingAge
 
 
 # --- results that are awaited
+
+
+def _fails_elsewhere(tests: FailureTests, last_at: float, now: float) -> bool:
+    """Return True if a route has just failed twice after `last_at`, the last failure at the incident's place.
+
+    That place may be chance, with a fault that is everywhere. One failure on a route also occurs in health.
+    """
+    from_at = max(last_at, now - RETEST_MAX_S)
+    failures = Counter(
+        (tally.alarm, trial.route)
+        for tally in tests.tallies.values()
+        for trial in tally.counts.failures
+        if trial.due_at > from_at and not tally.counts.is_shared(trial)
+    )
+    return max(failures.values(), default=0) > 1
 
 
 def _may_still_fail(
