@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from math import inf
 
 from canary.events import Activity, FailingDelivery, Kind, ResultRow, RowState
+from canary.judge.share.leading import is_sample
 from canary.judge.share.rows import ACTIVITIES
 from canary.outputs.briefing import Briefing, briefing
 from canary.outputs.briefing.figures import result_rows
@@ -48,7 +49,7 @@ def false_words(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     yield from false_advice(evidence, message, brief, failed)
     if leading is not None:
         yield from _false_headline(leading, incident.kind, failed)
-        yield from _false_share(brief, leading)
+        yield from _false_share(brief, leading, is_over=not incident.is_failing)
     elif isinstance(incident.subject, FailingDelivery) and any(
         incident.kind in _kinds_of(row) for row in rows if row.hurts
     ):
@@ -77,13 +78,16 @@ def _false_text(message: Alert, brief: Briefing) -> Iterator[Falsehood]:
             yield Falsehood("text", repr(row.text), f"it lacks {count!r}")
 
 
-def _false_share(brief: Briefing, leading: ResultRow) -> Iterator[Falsehood]:
-    """Yield a percentage in the headline that is not that of its row."""
+def _false_share(brief: Briefing, leading: ResultRow, is_over: bool) -> Iterator[Falsehood]:
+    """Yield a percentage in the headline that is not that of its row, or that its tests cannot show."""
     is_plain = leading.tests and len(leading.kinds) <= 1 and leading.kind not in IRREVERSIBLE
     is_outage = brief.place.is_chat_down or brief.place.network
     text = brief.before or brief.headline
     is_due = leading.tests >= SHARE_TESTS or "% of" in text
-    if is_plain and is_due and not is_outage and percent(leading.share) not in text:
+    if is_over and is_sample(leading) and leading.share < 1:
+        if "% of" in text:
+            yield Falsehood("share", repr(text), "sampled calls do not show the worst time of a failure")
+    elif is_plain and is_due and not is_outage and percent(leading.share) not in text:
         yield Falsehood("share", repr(brief.headline), f"its row has {leading.affected} of {leading.tests}")
 
 
