@@ -136,7 +136,7 @@ def find_unproven(
     if not awaited and stated.is_failing and _may_still_fail(tests, symptoms, stated, neighbours, now):
         awaited.append("other tests have just failed, or the next one is not done yet")
 
-    held = {kind for shard in tests.shards for kind in _held_calls(tests, shard, last_at, now)}
+    is_call_held = _has_held_call(tests, symptoms, last_at, now)
     are_nodes_back = outages.have_ended(now - NODES_BACK_S, last_at - tests.period_s)
     return Unproven(
         witnessed=witnessed,
@@ -146,7 +146,7 @@ def find_unproven(
         is_unseen=witnessed.is_unobserved
         or are_nodes_back
         or _is_unseen(tests, symptoms, stated, neighbours, now),
-        is_under_test=witnessed.is_searching or not held.isdisjoint(symptoms) or now < tests.retest_ends_at,
+        is_under_test=witnessed.is_searching or is_call_held or now < tests.retest_ends_at,
         age_limit=age_limit,
         has_had_outage=bool(stated.outages),
     )
@@ -338,6 +338,13 @@ def _retest_wait_s(tests: FailureTests, stated: Outline) -> float:
         return RETEST_MAX_S  # a further call must first reach the faulty node, and then time out
     # A session returns within a period after its last failure, and gets its first heartbeat within another.
     return min(2 * tests.period_s + OVERTAKEN_S, RETEST_MAX_S)
+
+
+def _has_held_call(tests: FailureTests, symptoms: Symptoms, last_at: float, now: float) -> bool:
+    """Return True if a call has failed like one of the symptoms after `last_at`, and is still held."""
+    if not any(rule.kind in symptoms for rule in CALL_RULES.values()):
+        return False
+    return any(kind in symptoms for shard in tests.shards for kind in _held_calls(tests, shard, last_at, now))
 
 
 def _held_calls(tests: FailureTests, shard: str, after_at: float, now: float) -> Iterator[Kind]:
