@@ -140,8 +140,10 @@ class Sessions:
             self._keep_absence(presence, fact.at)
         canary = presence.canary
         session = presence.session
-        ended_before = presence.ended
+        ended_before, node_before = presence.ended, presence.end.node
         presence.detach(fact)
+        if session is None and fact.node and node_before not in (UNKNOWN, fact.node):
+            self._begin_absence_anew(presence, fact.at)
         if session is None or fact.violation or fact.bug:
             return  # a rollout explains only the ordinary end of a session
         others = [other.session for other in self._serving[canary.shard] if other is not presence]
@@ -150,6 +152,14 @@ class Sessions:
             return  # it stays on that node, so it cannot land on the one that restarts next
         if self.rollouts[canary.shard].explains(canary.name, session.node, fact.at, session.build):
             presence.ended = ended_before  # so this end fails no trial
+
+    def _begin_absence_anew(self, presence: Presence, at: float) -> None:
+        """Count the time without a session from the first attempt at another node, unless all are down.
+
+        A list that lags can give a canary two deleted nodes in a row. Together they would outlast `down_s`.
+        """
+        if any(other.session for other in self._serving[presence.canary.shard]):
+            presence.absent_since, presence.absent_before_s = at, 0.0
 
     def _keep_absence(self, presence: Presence, fault_at: float) -> None:
         """Add the time without a session up to a fault of the agent to `absent_before_s`.

@@ -118,6 +118,32 @@ def test_the_first_page_of_a_run_names_the_rollout_since_the_run_before(api):
     assert "was first seen" in page.changed
 
 
+def test_two_old_answers_of_dns_in_a_row_do_not_add_up_to_a_node_that_is_down():
+    async def script(story):
+        world, (first, *kept) = story.world, story.addresses
+        await trio.sleep(10)
+        world.stop_node(first)
+        await trio.sleep(28)
+        world.listed = {*kept, "10.9.9.9"}  # that pod has been deleted since this answer
+        await trio.sleep(30)
+        world.listed = set(kept)
+        await trio.sleep(30)
+
+    assert play(script, nodes=3, period_s=1.0).of(IncidentChanged) == []
+
+
+def test_an_outage_pages_although_its_nodes_keep_being_replaced():
+    async def script(story):
+        await trio.sleep(10)
+        for address in story.addresses:
+            story.world.stop_node(address)
+        for number in range(4):
+            await trio.sleep(20)
+            story.world.listed = {f"10.9.{number}.{node}" for node in (1, 2, 3)}
+
+    assert play(script, nodes=3, period_s=1.0).briefings()[0].headline.startswith("chat is down")
+
+
 def test_an_outage_counts_all_listed_nodes_although_dns_lags():
     async def script(story):
         await trio.sleep(10)
