@@ -114,6 +114,12 @@ DIFFERENCES = (
         {Phase.FAILING},
     ),
     Difference(
+        "the kind in the last headline has ended, and another one goes on",
+        {News.CHANGED},
+        lambda sent, claim: sent.incident.kind not in (claim.incident.kind, *claim.incident.also),
+        {Phase.FAILING},
+    ),
+    Difference(
         "the place differs, and no rollback waits for its test",
         {News.CHANGED},
         lambda sent, claim: _has_moved(sent, claim),

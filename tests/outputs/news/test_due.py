@@ -115,6 +115,7 @@ EXAMPLES = {
         (at(1, SILENCED, FAILING, OperatorSilences(was_acknowledged=True)), "cannot take it back"),
     ],
     Message.UPDATE: [
+        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED)), "headline has ended"),
         (after(3, 8, RECOVERED, FAILING), "failed again"),
         (after(1, 6, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
         (after(1, 6, PAGED, DOWN), "now down"),
@@ -180,7 +181,7 @@ EXAMPLES = {
         (after(1, 999, PAGED, UNREACHED), "no news"),
         (after(1, 55, PAGED, replace(FAILING, current=Rate(4, 40))), "no news"),
         (after(1, 55, PAGED, replace(FAILING, also=(Kind.LATE,))), "no news"),
-        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED)), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED, also=(FAILING.kind,))), "no news"),
         (after(1, 55, PAGED, replace(FAILING, current=Rate(27, 40))), "no news"),
         (after(1, 55, PAGED, UNCERTAIN), "no news"),
         (after(1, 44, PAGED, GROWN), "no news"),
