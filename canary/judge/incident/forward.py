@@ -22,7 +22,7 @@ from math import inf
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import FailureRecord, Kind, Rate
+from canary.events import FailureRecord, Kind, Phase, Rate
 from canary.judge.incident.cause.attribution import Attribution, Circumstances, attribute
 from canary.judge.incident.course.course import Course, HiddenTimes, follow, hidden_times
 from canary.judge.incident.course.phases import phase_fields
@@ -129,7 +129,7 @@ def answer(
 def record_of(tests: FailureTests, answers: Answers) -> FailureRecord:
     """Return the answers as a record. The fields that no answer has keep the values of `tests.first`."""
     title, course, share, suspects = answers.title, answers.course, answers.share, answers.suspects
-    summary, age_limit = title.summary, answers.unproven.age_limit
+    summary = title.summary
     return replace(
         tests.first,
         shards=tests.shards,
@@ -153,7 +153,7 @@ def record_of(tests: FailureTests, answers: Answers) -> FailureRecord:
         last_failure_wall=course.last_failure_wall,
         **phase_fields(course.phase, course.recovering, course.resolved_wall),
         course_reason=course.reason,
-        session_age_s=age_limit.age_s if age_limit else None,
+        session_age_s=_breaking_age_s(answers),
         unobserved=course.unobserved,
         unreached_nodes=course.unreached_nodes,
         may_be_older=answers.hidden.may_be_older,
@@ -170,6 +170,13 @@ def record_of(tests: FailureTests, answers: Answers) -> FailureRecord:
         withdrawn_builds=answers.rollback.withdrawn,
         escalations=answers.escalation.count,
     )
+
+
+def _breaking_age_s(answers: Answers) -> float | None:
+    """Return the age at which sessions break. Once one has outlived it, a failure has another cause."""
+    limit = answers.unproven.age_limit
+    is_past = limit is not None and limit.is_outlived and answers.course.phase is Phase.FAILING
+    return None if limit is None or is_past else limit.age_s
 
 
 # --- what one step needs of the others

@@ -82,3 +82,15 @@ def test_a_slowdown_and_the_fault_after_it_keep_their_own_figures(seed):
         resolved = next(alert for alert in run.site.internet.alerts if alert.incident and alert.closes)
         assert "messages were slow" in resolved.text
         assert [*messages_true(run), *script_true(run)] == []
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        21,  # lost connections give way to failing new ones
+        59,  # a node dies after connections have outlived the age at which they broke
+    ],
+)
+def test_a_symptom_that_has_ended_leaves_the_headline(seed):
+    with simulated(with_further_nodes(draw_with_chat(seed))) as run:
+        assert [*messages_true(run), *script_true(run)] == []
