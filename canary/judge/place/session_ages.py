@@ -23,6 +23,9 @@ from canary.judge.timeline import Timeline
 SETTLING_S = 2.0
 """After a renewal, heartbeats may still arrive over the replaced session for this long."""
 
+STRAY_ARRIVALS_MAX = 2
+"""So many arrivals on a route may have come over the replaced session, and so not through the new node."""
+
 OLDER_S = 10.0
 """A session counts as older than another only if it leads by more than this. After a restart, chance decides
 which opens first."""
@@ -75,7 +78,7 @@ def find_age_pattern(
         return Pattern(Form.OLD_DEAF) if is_by_age else None
     if _has_begun_on_old_sessions(timeline, rates, onset_at, period_s):
         return None  # the deaf sessions may be new by now, but old ones have failed too
-    if _are_only_new_ones_deaf(sessions, onset_at, period_s) and _have_nodes_delivered(sessions.deaf, rates):
+    if _are_only_new_ones_deaf(sessions, onset_at, period_s) and _has_node_delivered(sessions.deaf, rates):
         return Pattern(Form.NEW_DEAF)
     return None
 
@@ -121,7 +124,7 @@ def _are_only_new_ones_deaf(sessions: ComparedSessions, onset_at: float, period_
     return all(session.at > new_from_at for session in sessions.deaf)
 
 
-def _have_nodes_delivered(deaf: Iterable[Attached], rates: Cells) -> bool:
-    """Return True if the node of each deaf session has delivered during the failure, and so is no cause."""
-    worked_nodes = {labels.receiver.node for labels, rate in rates.items() if rate.missed < rate.total}
-    return all(session.node in worked_nodes for session in deaf)
+def _has_node_delivered(deaf: Iterable[Attached], rates: Cells) -> bool:
+    """Return True if the node of a deaf session has delivered during the failure, and so is not its cause."""
+    worked = (labels for labels, rate in rates.items() if rate.total - rate.missed > STRAY_ARRIVALS_MAX)
+    return not {labels.receiver.node for labels in worked}.isdisjoint(session.node for session in deaf)

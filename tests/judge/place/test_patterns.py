@@ -9,7 +9,7 @@ import pytest
 from canary.events import UNKNOWN, Attached, End, Form, Kind, Labels, Live, Pattern, Rate, Route, Scope
 from canary.judge.place.patterns import FittedPattern, PresentTrials, find_pattern
 from canary.judge.record.history import TrialHistory
-from canary.judge.record.trial_record import TrialRecord
+from canary.judge.record.trial_record import TrialRecord, cells_of
 from canary.judge.timeline import Timeline
 from canary.plan import make_plan
 from tests.support.one_address import one_address
@@ -57,6 +57,5 @@ def test_new_sessions_are_deaf_only_if_none_since_the_onset_works(opened_at, pat
 
     symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, onset_at=30.0)
     latest = [trial(*each) for each in product(range(55, 60), ends, ends)]
-    rates = {one.labels: Rate(one.live is Live.MISSED, 1) for one in latest}
-    symptom.counts = SimpleNamespace(rates_by_labels=lambda: rates)
+    symptom.counts = SimpleNamespace(rates_by_labels=lambda: cells_of(Kind.UNDELIVERED, latest))
     assert pattern_of(symptom, timeline, latest) == pattern
