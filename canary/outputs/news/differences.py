@@ -116,7 +116,7 @@ DIFFERENCES = (
     Difference(
         "the kind in the last headline has ended, and another one goes on",
         {News.CHANGED},
-        lambda sent, claim: sent.incident.kind not in (claim.incident.kind, *claim.incident.also),
+        lambda sent, claim: _has_headline_ended(sent, claim),
         {Phase.FAILING},
     ),
     Difference(
@@ -217,6 +217,12 @@ def _worst_row(claim: Claim, activity: Activity) -> ResultRow | None:
     earlier = summed(results.worst for results in claim.incident.measured) if claim.leading else ()
     rows = (row for row in (claim.counted, *claim.rows, *earlier) if row.activity is activity)
     return max((row for row in rows if row.hurts and row.tests), key=lambda row: row.share, default=None)
+
+
+def _has_headline_ended(sent: Claim, claim: Claim) -> bool:
+    """Return False if the symptom has only got another name, as when missing messages arrive late."""
+    episodes = [episode for episode in claim.incident.episodes if episode.kind is sent.incident.kind]
+    return bool(episodes) and not any(episode.is_present for episode in episodes)
 
 
 def _has_moved(sent: Claim, claim: Claim) -> bool:

@@ -115,7 +115,6 @@ EXAMPLES = {
         (at(1, SILENCED, FAILING, OperatorSilences(was_acknowledged=True)), "cannot take it back"),
     ],
     Message.UPDATE: [
-        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED)), "headline has ended"),
         (after(3, 8, RECOVERED, FAILING), "failed again"),
         (after(1, 6, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
         (after(1, 6, PAGED, DOWN), "now down"),
@@ -181,7 +180,7 @@ EXAMPLES = {
         (after(1, 999, PAGED, UNREACHED), "no news"),
         (after(1, 55, PAGED, replace(FAILING, current=Rate(4, 40))), "no news"),
         (after(1, 55, PAGED, replace(FAILING, also=(Kind.LATE,))), "no news"),
-        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED, also=(FAILING.kind,))), "no news"),
+        (after(1, 55, PAGED, replace(FAILING, kind=Kind.CORRUPTED)), "no news"),
         (after(1, 55, PAGED, replace(FAILING, current=Rate(27, 40))), "no news"),
         (after(1, 55, PAGED, UNCERTAIN), "no news"),
         (after(1, 44, PAGED, GROWN), "no news"),
@@ -231,6 +230,13 @@ def test_a_lesser_failure_that_outlasts_a_repair_titles_no_message_until_it_has_
     episodes = (Episode(Kind.UNDELIVERED, 0.0, 50.0, False), Episode(Kind.UNREADABLE, 0.0, wall, True))
     reading = with_row(Kind.UNREADABLE, 2, 2, episodes=episodes)
     assert message_due(after(30, wall, PAGED, reading)).message is message
+
+
+@pytest.mark.parametrize(("is_present", "message"), [(True, Message.NOTHING), (False, Message.UPDATE)])
+def test_it_is_news_that_the_kind_in_the_last_headline_has_ended(is_present, message):
+    episodes = (Episode(FAILING.kind, 0.0, 10.0, is_present), Episode(Kind.CORRUPTED, 0.0, 99.0, True))
+    altered = replace(FAILING, kind=Kind.CORRUPTED, episodes=episodes)
+    assert message_due(after(1, 200, PAGED, altered)).message is message
 
 
 @pytest.mark.parametrize(

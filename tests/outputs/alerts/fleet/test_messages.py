@@ -193,12 +193,11 @@ async def test_a_place_that_changes_all_the_time_sends_ever_fewer_updates(autoju
     [
         ({"failed": 8, "outages": (Outage("us-east", (), 0, True),)}, 2 * SETTLE_S, ["PAGE", "UPDATE"]),
         ({"failed": 8, "scope": on_node("n9")}, PAUSE_S + 5, ["PAGE", "UPDATE"]),
-        ({"failed": 8, "kind": Kind.LATE}, PAUSE_MAX_S, ["PAGE", "UPDATE"]),
-        ({"failed": 8, "also": (Kind.LATE,)}, PAUSE_MAX_S, ["PAGE"]),
+        ({"failed": 8, "kind": Kind.LATE}, PAUSE_MAX_S, ["PAGE"]),
         ({"failed": 1}, PAUSE_MAX_S, ["PAGE"]),
     ],
 )
-async def test_only_a_failure_that_is_worse_or_another_gets_an_update(
+async def test_only_a_failure_that_is_worse_or_elsewhere_gets_an_update(
     autojump_clock, change, within_s, words
 ):
     async with fleet("a") as world:
