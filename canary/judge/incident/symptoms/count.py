@@ -25,6 +25,7 @@ from canary.judge.incident.symptoms.tests import FailureTests
 from canary.judge.ledger.calls import CALL_RULES, GAP_MAX_S
 from canary.judge.place.locate import Location, first_location, locate
 from canary.judge.place.pod_paths import pod_paths
+from canary.judge.place.present import cells_until_last_failure
 from canary.judge.place.scope import (
     ATTRIBUTES,
     SHAPE_ATTRIBUTES,
@@ -33,6 +34,7 @@ from canary.judge.place.scope import (
     loss_of,
     matches,
     overall_loss,
+    rated,
 )
 from canary.judge.place.suspects import scope_nodes
 from canary.judge.record.history import is_rate_limited
@@ -376,7 +378,7 @@ def _failed_calls(
 def _with_successes(tests: FailureTests, tally: AlarmTally, symptom: Symptom, now: float) -> Symptom:
     recovery, earlier_clean = symptom.recovery, symptom.earlier_clean
     if tally.has_news:
-        recovery = replace(recovery, scope_loss=loss_of(symptom.scope))
+        recovery = replace(recovery, scope_loss=_scope_loss(tests, tally, symptom.scope))
     # Most balanced calls succeed at other nodes, so the recovery must rule out the share of all calls.
     if symptom.deciding.are_balanced_calls and (share := overall_loss(symptom.scope)):
         recovery = replace(recovery, alarm_loss=share, fixed_loss=share)
@@ -396,6 +398,16 @@ def _with_successes(tests: FailureTests, tally: AlarmTally, symptom: Symptom, no
         earlier_clean=earlier_clean,
         untested=tuple(_untested(tests, tally, symptom)) if recovery.has_paused else (),
     )
+
+
+def _scope_loss(tests: FailureTests, tally: AlarmTally, scope: Scope) -> float:
+    """Return the failure rate inside the scope.
+
+    A failed lookup is known only after many later ones have succeeded. Those may follow the repair.
+    """
+    if tally.source is Aspect.LOOK and tally.counts.failures:
+        scope = rated(scope, cells_until_last_failure(tally, tests.shared.history))
+    return loss_of(scope)
 
 
 def _untested(tests: FailureTests, tally: AlarmTally, symptom: Symptom) -> Iterator[str]:
