@@ -303,6 +303,7 @@ class Report(Struct, frozen=True):
 def _mean_sentence(incident: Incident) -> Iterator[str]:
     """Yield the mean share of the failed deliveries, if the headline has a peak that is clearly above it."""
     row, (worst, mean) = incident_leading_row(incident), worst_and_mean(incident)
-    is_peak = incident.has_stopped and row is not None and not row.is_steady
-    if is_peak and mean.missed and mean.share < PEAK_SHARE * worst.share:
+    if row is None or row.is_steady or not incident.has_stopped:
+        return
+    if mean.missed and mean.share < PEAK_SHARE * min(worst.share, row.share):
         yield f"From the begin to the end, on average {percent(mean.share)} of the deliveries failed."
