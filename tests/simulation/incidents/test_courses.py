@@ -19,6 +19,7 @@ ASPECTS = ("missed", "early", "times", "count", "harm", "bug")
         ("plain", 95587737),  # 30 % of the sends fail, but none of the 12 soon after the page
         ("plain", 62447464),  # the same, after only four failures
         ("plain", 66464939),  # 30 % of all sends are slow, and chance first points to one node
+        ("plain", 44829556),  # the same on twelve nodes, where one of them must get no incident of its own
         ("flapping", 707),
         ("flapping", 19270433),  # it returns for 10 s, and these failed calls are held past the hold time
         ("phases", 708),  # lost messages become slow ones

@@ -159,7 +159,7 @@ def _with_own_rules(tests: FailureTests, circumstances: Circumstances, before: A
     everywhere_at = dict(before.everywhere_at)
     for fault in faults:
         symptom = symptoms[fault.kind]
-        if fault.is_everywhere and fault.rule.conjunctions[0] in symptom.present.scope.places:
+        if _is_shown_everywhere(fault, symptom):
             everywhere_at.update({(fault.kind, shard): symptom.newest_at for shard in fault.place.shards})
 
     cause = faults[0]
@@ -177,6 +177,13 @@ def _with_own_rules(tests: FailureTests, circumstances: Circumstances, before: A
         ):
             own_rules.setdefault(fault.kind, []).append(fault.rule)
     return replace(before, fault=cause, own_rules=own_rules, everywhere_at=everywhere_at)
+
+
+def _is_shown_everywhere(fault: Fault, symptom: Symptom) -> bool:
+    """Return True if the trials show the symptom on all nodes, even if `fault` stands out by chance."""
+    if places := symptom.present.scope.places:
+        return fault.is_everywhere and fault.rule.conjunctions[0] in places
+    return () in symptom.location.shown
 
 
 def _has_cause_of(
