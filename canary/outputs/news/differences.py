@@ -220,7 +220,10 @@ def _worst_row(claim: Claim, activity: Activity) -> ResultRow | None:
 
 
 def _has_headline_ended(sent: Claim, claim: Claim) -> bool:
-    """Return False if the symptom has only got another name, as when missing messages arrive late."""
+    """Return True if all episodes of the kind in the last headline have ended.
+
+    A symptom that has only got another name, as when missing messages arrive late, leaves no such episode.
+    """
     episodes = [episode for episode in claim.incident.episodes if episode.kind is sent.incident.kind]
     return bool(episodes) and not any(episode.is_present for episode in episodes)
 
