@@ -179,6 +179,13 @@ RULES = (
         "the acknowledgement has ended, and the service cannot take it back",
         lambda situation: situation.silences.was_acknowledged and situation.last.is_acknowledged,
     ),
+    MessageRule(
+        Message.NOTHING,
+        ALERTED,
+        {Phase.FAILING},
+        "a peer's record is worth a page, and no test has failed since",
+        lambda situation: situation.awaits_failure,
+    ),
     MessageRule(Message.PAGE, ALERTED, UNRECOVERED, "", news=News.PAGES),
     # Acknowledgements
     MessageRule(

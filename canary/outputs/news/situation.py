@@ -100,6 +100,8 @@ class Subject(Struct, frozen=True, kw_only=True):
     is_secondary: bool = False
     """True if the same alert reports another incident of this agent instead. A failing incident goes before
     a paused one, that before a recovering one, and among equals the newer one goes first."""
+    is_graver_at_peer: bool = False
+    """True if the records of peers make it a page instead of a ticket, or add an escalation."""
     is_answering_peer: bool = False
     """True if the failure was that a peer did not answer, and it answers again. No first message is sent
     then, because this agent's own network may have been down."""
@@ -250,6 +252,18 @@ class Situation:
         if sent and sent.incident.kind is not claim.incident.kind:
             due_wall = max(due_wall, claim.graver_until_wall + LASTING_S)
         return self.has_settled and min(claim.last_failure_wall, self.wall) >= due_wall
+
+    @property
+    def awaits_failure(self) -> bool:
+        """True if a peer's record is worth a further page, and no test has failed since that became known.
+
+        After a partition the record may be minutes old, and the chat repaired. The peer itself pages at once.
+        """
+        claim = self.subject.claim
+        if claim is None or self.change is None:
+            return False
+        is_due_by_peer = News.PAGES in self.news and self.subject.is_graver_at_peer
+        return is_due_by_peer and claim.last_failure_wall < self.change.wall
 
     @property
     def fails_again(self) -> bool:

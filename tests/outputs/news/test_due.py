@@ -108,6 +108,7 @@ EXAMPLES = {
         (at(1, CLOSED, FAILING, seen_wall=1.0), "since a peer sent the end"),
         (at(1, TICKETED, FAILING), "has joined a ticket"),
         (at(1, RECOVERED, ESCALATED), "far more"),
+        (at(1, PAGED, replace(ESCALATED, has_paused=True), is_graver_at_peer=True), "far more"),
         (
             at(1, PAGED, MOVED, OperatorSilences(was_acknowledged=True, has_other_failure=True)),
             "another failure",
@@ -170,6 +171,10 @@ EXAMPLES = {
         (at(1, PAGED, ESCALATED, OperatorSilences(has_maintenance=True)), "have maintenance"),
         (at(60, PreviousMessage(), RESOLVED, OperatorSilences(was_held=True)), "during maintenance"),
         (at(1, PreviousMessage(), FAILING, is_answering_peer=True), "answers again"),
+        (
+            at(99, PAGED, replace(ESCALATED, last_failure_wall=60.0), is_graver_at_peer=True),
+            "a peer's record",
+        ),
         (at(31, PreviousMessage(), PAUSED), "has waited"),
         (at(60, PAGED, RESOLVED, is_open_elsewhere=True), "still be needed"),
         (at(1, SILENCED, RECOVERING, OperatorSilences(is_acknowledged=True)), "acknowledged"),

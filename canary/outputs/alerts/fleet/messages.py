@@ -277,7 +277,7 @@ class SharedMessages:
     def _subject(self, view: _FleetView) -> Subject:
         notice = view.notice
         if incident := view.incident:
-            claim = claim_of(incident)
+            claim, own = claim_of(incident), notice.incident or incident
             return Subject(
                 phase=claim.phase,
                 claim=claim,
@@ -286,6 +286,8 @@ class SharedMessages:
                 seen_wall=max(claim.last_failure_wall, incident.opened_wall),
                 is_open_elsewhere=notice.over and self._is_open_elsewhere(view),
                 is_secondary=not notice.over and self._is_secondary(view),
+                is_graver_at_peer=incident.escalations > own.escalations
+                or own.is_ticket > incident.is_ticket,
             )
         phase = Phase.RESOLVED if notice.over else Phase.FAILING
         if (absent := notice.peer) is None:

@@ -326,6 +326,28 @@ async def test_a_ticket_that_begins_to_page_and_an_escalation_page_at_once(autoj
     assert world.words() == ["TICKET", "PAGE", "PAGE"]
 
 
+@pytest.mark.parametrize(("fails_again", "further"), [(False, []), (True, ["PAGE"])])
+@pytest.mark.parametrize(
+    ("own", "graver"), [({}, {"escalations": 1}), ({"is_ticket": True}, {"is_ticket": False})]
+)
+async def test_a_graver_record_that_a_partition_has_delayed_pages_only_if_a_test_fails_again(
+    autojump_clock, own, graver, fails_again, further
+):
+    async with fleet("a", "b") as world:
+        a, b = world.start("a"), world.start("b")
+        for agent in (a, b):
+            agent.sees(**own)
+        await trio.sleep(10)
+        world.is_partitioned, b.failure = True, "retry"
+        b.sees(**graver)
+        await trio.sleep(60)
+        world.is_partitioned = False
+        await trio.sleep(30)
+        if fails_again:
+            await a.keeps_seeing(10, **own)
+    assert world.words()[1:] == further
+
+
 async def test_a_ticket_that_outlasts_a_page_does_not_keep_it_open(autojump_clock):
     async with fleet("a", "b") as world:
         agents = [world.start(name) for name in world.names]
