@@ -191,7 +191,11 @@ def _is_literal_shown(
         return False
 
     inside = _results(kind, trials, in_place)
-    rest = _results(kind, trials, outside(scope.places, comparable))
+    others = outside(scope.places, comparable)
+    if attribute == "session" and not all(labels.same_node for labels in in_place):
+        # A delivery within one node is no control for those between nodes.
+        others = {labels for labels in others if not labels.same_node}
+    rest = _results(kind, trials, others)
     blames_property_for_slowdown = kind is Kind.LATE and attribute in PROPERTIES
     if blames_property_for_slowdown and _rate(rest).share >= SLOW_REST_MAX:
         return False

@@ -1,11 +1,11 @@
-"""A size or a channel is named for its own fault, and not for a stall that keeps time with it."""
+"""A property is named for its own fault, and not for another one that coincides with it."""
 
 from itertools import product
 from random import Random
 
 import pytest
 
-from canary.events import End, HeartbeatId, Kind, Labels, Live, Route
+from canary.events import End, HeartbeatId, Kind, Labels, Live, Rate, Route, Rule, Scope
 from canary.judge.place.controls import ShownPlaces
 from canary.judge.place.explain import explain
 from canary.judge.place.scope import PROPERTIES
@@ -47,3 +47,24 @@ def test_a_faulty_size_or_channel_is_named(name, value, loss):
         return getattr(shape, name) == value and random.random() < loss
 
     assert named_properties(is_lost, 0) == {(name, value)}
+
+
+@pytest.mark.parametrize(("old_receiver", "is_shown"), [(ENDS[0], False), (ENDS[2], True)])
+def test_an_old_session_on_the_senders_node_does_not_show_that_new_ones_elsewhere_fail(
+    old_receiver, is_shown
+):
+    sender, place = ENDS[0], (("session", "new"),)
+    trials = [
+        TrialRecord(
+            HeartbeatId(f"1.{sender.canary}.{seq}"),
+            Route(sender.canary, receiver.canary),
+            seq,
+            Labels("eu", sender, receiver, session=session),
+            live,
+        )
+        for seq in range(30)
+        for receiver, session, live in ((old_receiver, "old", Live.ARRIVED), (ENDS[1], "new", Live.MISSED))
+    ]
+    scope = Scope((Rule((place,), Rate(30, 30)),), Rate(0, 30))
+    shown = ShownPlaces(Kind.UNDELIVERED, 0.001).shown_part(scope, cells_of(Kind.UNDELIVERED, trials), trials)
+    assert (place in shown.places) is is_shown
