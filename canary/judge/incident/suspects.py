@@ -9,7 +9,7 @@ from math import inf
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import Deploy, NodeRollout, PathEvidence, Rule
+from canary.events import Aspect, Deploy, NodeRollout, PathEvidence, Rule
 from canary.events.places import ROLLBACK_S
 from canary.judge.incident.symptoms.tests import FailureTests
 from canary.judge.record.outline import Outline
@@ -54,7 +54,9 @@ def find_rollback(
 ) -> Rollback:
     """Return which `suspects` of the pass before are gone. `last_at` is the last failure of this run."""
     known = replace(_with_rules(stated, suspects.past_rules), deploys=suspects.deploys)
-    gone_at = {build: before.gone_at.get(build, now) for build in gone_builds(tests.shared.timeline, known)}
+    gone = gone_builds(tests.shared.timeline, known)
+    answering = _answering_builds(tests, now) if gone else set()
+    gone_at = {build: before.gone_at.get(build, now) for build in gone if build not in answering}
     cleared = tuple(build for build, at in gone_at.items() if last_at > at + ROLLBACK_S)
     withdrawn = tuple(build for build in gone_at if build not in cleared)
     rollout = suspects.rollout
@@ -74,6 +76,25 @@ def changes(
         shared.fleet_timeline, replace(outline, deploys=deploys), failed_paths, tests.period_s, now
     )
     return SuspectChanges(deploys, rollout, shared.paths.evidence(outline, before.path), past_rules)
+
+
+def _answering_builds(tests: FailureTests, now: float) -> set[str]:
+    """Return the builds with which nodes have just accepted heartbeats, after their newest session began.
+
+    After an upgrade that closes no session, only these show the new build.
+    """
+    timeline = tests.shared.timeline
+    opened_at = {
+        (shard, session.node): session.at
+        for shard in tests.shards
+        for session in sorted(timeline.open_sessions(shard), key=lambda session: session.at)
+    }
+    from_at = now - 2 * tests.period_s * timeline.periods_per_send(tests.shards)
+    return {
+        trial.labels.sender.build
+        for trial in tests.shared.history.since(Aspect.LIVE, from_at)
+        if trial.due_at > opened_at.get((trial.labels.shard, trial.labels.sender.node), inf)
+    }
 
 
 def _with_rules(outline: Outline, rules: tuple[Rule, ...]) -> Outline:

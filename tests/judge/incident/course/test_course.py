@@ -53,11 +53,12 @@ def recoveries(changes: list[IncidentChanged]) -> int:
 
 
 def with_deploys(
-    deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float
+    deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float, keep_sessions: str = ""
 ) -> list[IncidentChanged]:
     """Play these faults.
 
-    `deploys` has the times at which each node gets a build; before the first it runs v1.
+    `deploys` has the times at which each node gets a build; before the first it runs v1. The nodes in
+    `keep_sessions` get theirs without a restart.
     """
     fleet = ProbedFleet(PLAN, any_of(*faults))
     put = fleet.put
@@ -70,7 +71,7 @@ def with_deploys(
 
     fleet.put = put_with_build
     for canary in PLAN.canaries:
-        for at, build in deploys.get(canary.node, ()):
+        for at, build in deploys.get(canary.node, ()) if canary.node not in keep_sessions else ():
             fleet.put(TEXT, Attached(canary.name, at, canary.node, build, "c"))
     return fleet.run(until).changes
 
@@ -201,6 +202,13 @@ def test_a_rollback_that_has_not_helped_is_no_longer_advised():
     assert briefing(after).next_step == "Next: check how the nodes pass messages to each other."
     assert briefing(after).changed.endswith("The failure goes on without b7.")
     assert News.CHANGED in news(before, after)
+
+
+def test_a_build_is_not_gone_while_a_node_that_got_it_without_a_restart_accepts_messages():
+    deploys = {"n1": ((9.9, "b7"), (40.0, "v1")), "n2": ((30.0, "b7"),)}
+    faults = between_nodes(10, 40, "n1"), between_nodes(30, 100, "n2")
+    changes = with_deploys(deploys, *faults, until=90, keep_sessions="n2")
+    assert {(one.incident.withdrawn_builds, one.incident.cleared_builds) for one in changes} == {((), ())}
 
 
 FORWARD_FIX = ((10.0, "b7"), (50.0, "b8"), (90.0, "v1"))
