@@ -199,8 +199,12 @@ def _call_row(
 ) -> ResultRow:
     calls = [call for call in reading.tests.history.calls[reading.shard, aspect] if call.began_at < until_at]
     since_at = max(reading.since_at - reading.round_s, changed_at)
+    # A failure that a restart explains must go first, or it would be chosen instead of a later success.
+    judged = [
+        call for call in calls if not (call.error and reading.is_by_restart(activity, call_result(call)))
+    ]
     results = call_tests(
-        calls, reading.timeline, reading.shard, since_at, reading.has_alarm(activity), reading.now
+        judged, reading.timeline, reading.shard, since_at, reading.has_alarm(activity), reading.now
     )
     if before:
         usual_s = before.usual_s
@@ -208,7 +212,7 @@ def _call_row(
         healthy = [call for call in calls if call.at < reading.onset_at and not call.error]
         usual_s = median_s(call_result(call) for call in healthy)
     bound_s = _slow_call_bound_s(reading, usual_s)
-    results = [_slow_if_above(result, bound_s) for result in reading.without_restarts(activity, results)]
+    results = [_slow_if_above(result, bound_s) for result in results]
     ends_with_failure = (
         bool(results) and reading.shard in reading.timeline.balanced and results[-1].is_affected
     )

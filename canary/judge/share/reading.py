@@ -12,7 +12,7 @@ Times that end in `_at` are monotonic. Adding `offset_s` gives the Unix times th
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
-from functools import cache, partial
+from functools import cache
 from math import inf
 
 from msgspec.structs import replace
@@ -84,20 +84,14 @@ class Reading:
             is_slowdown = Kind.LATE in self.alarmed_kinds and Kind.UNDELIVERED not in self.alarmed_kinds
             return self.tests.deliveries(from_at, is_slowdown)
         # The latency bound of a route is made for deliveries, so a slow send must also be far above usual.
-        sends = self.without_restarts(activity, self.tests.sends(from_at))
+        sends = [send for send in self.tests.sends(from_at) if not self.is_by_restart(activity, send)]
         return [_slow_only_above(send, FAR_ABOVE * (usual_s or 0.0)) for send in sends]
 
-    def without_restarts(self, activity: Activity, results: list[Result]) -> list[Result]:
-        """Leave out the failed calls that a restart explains. If the row has an alarm, all of them count."""
-        if self.has_alarm(activity) or not self.timeline.gaps[self.shard]:
-            return results
-        excuses_call = partial(restarts.excuses_call, self.timeline, now=self.now)
-        kept = []
-        for result in results:
-            is_explained = result.failed and excuses_call(result.canary, result.due_at, result.at)
-            if not is_explained:
-                kept.append(result)
-        return kept
+    def is_by_restart(self, activity: Activity, call: Result) -> bool:
+        """Return True for a failed call that a restart explains. If the row has an alarm, none does."""
+        if not call.failed or self.has_alarm(activity) or not self.timeline.gaps[self.shard]:
+            return False
+        return restarts.excuses_call(self.timeline, call.canary, call.due_at, call.at, self.now)
 
     def evenly(self, results: Sequence[Result]) -> Sequence[Result]:
         """Leave out tests, so that each node behind a load balancer has the same weight."""

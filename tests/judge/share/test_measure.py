@@ -336,6 +336,17 @@ def test_a_read_that_takes_longer_than_the_deadline_is_slow_whichever_alarm_is_o
     assert rig.measure(12).row(Activity.HISTORY).state is state
 
 
+def test_a_read_that_a_restart_has_failed_does_not_hide_a_later_success_of_its_canary():
+    rig = Rig()
+    rig.timeline.observe(Detached("n2", 5.0, "closed"))
+    rig.call("n2", 5.5, "connection refused", oracle=Oracle.REPLAYED)
+    rig.timeline.observe(Attached("n2", 6.0, "n2", "b1", "again"))
+    for node in NODES:
+        rig.call(node, 20, oracle=Oracle.STORED)
+    row = rig.measure(21).row(Activity.HISTORY)
+    assert (row.tests, row.failed, row.is_partial) == (3, 0, False)
+
+
 def test_beside_a_node_that_is_down_another_one_counts_only_if_it_drops_its_sessions_again():
     rig = Rig(Kind.DETACHED)
 
