@@ -80,7 +80,8 @@ class CertainTests:
             begun = (one for one in self._sessions[user.name] if one.from_at <= use.at)
             kept = [one for one in begun if one.until_at >= one.from_at + CLOCK_S]
             if user.is_balanced and user.shard == use.heartbeat.shard and kept:
-                nodes[user.name] = kept[-1].party.node
+                # A visit begins after the canary's own session, and ends before it.
+                nodes[user.name] = max(kept, key=lambda one: one.until_at).party.node
         clients = Counter(nodes.values())
         own = nodes.keys() & {use.sender.user.name, use.receiver.user.name}
         return any(clients[nodes[name]] > min(clients.values()) for name in own)
