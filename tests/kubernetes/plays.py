@@ -20,7 +20,8 @@ from tests.kubernetes.sandbox import Sandbox
 from tests.kubernetes.stage import MODES
 from tests.kubernetes.user_plays import WAY_IN_FAULTS, BlueGreen, UnreadyPod, WayInFails
 
-AT_ONCE = 10
+AT_ONCE = 6
+"""Ten overload a machine with two cores."""
 
 # The longest first.
 PLAYS: list[Play] = [
