@@ -278,6 +278,7 @@ class SharedMessages:
         notice = view.notice
         if incident := view.incident:
             claim, own = claim_of(incident), notice.incident or incident
+            pages_only_at_peer = own.is_ticket and not incident.is_ticket
             return Subject(
                 phase=claim.phase,
                 claim=claim,
@@ -286,8 +287,7 @@ class SharedMessages:
                 seen_wall=max(claim.last_failure_wall, incident.opened_wall),
                 is_open_elsewhere=notice.over and self._is_open_elsewhere(view),
                 is_secondary=not notice.over and self._is_secondary(view),
-                is_graver_at_peer=incident.escalations > own.escalations
-                or own.is_ticket > incident.is_ticket,
+                is_graver_at_peer=pages_only_at_peer or incident.escalations > own.escalations,
             )
         phase = Phase.RESOLVED if notice.over else Phase.FAILING
         if (absent := notice.peer) is None:
