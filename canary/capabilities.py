@@ -395,6 +395,9 @@ class Capabilities:
     """The only functions that `canary init` tries, if the others burden the chat. None: all."""
     hosted_period_s: float = 0.0
     """The shortest default period at `hosted_domains`. With it a shard fits the provider's smallest plan."""
+    sends_copies: bool = False
+    """Whether a heartbeat is sent as one message for each receiver. A server that is killed may then have
+    read only some of them."""
 
     def gap(self, function: str) -> str:
         """Return why it cannot probe a function that is not in `functions`, as a clause for people."""

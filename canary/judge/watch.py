@@ -517,6 +517,7 @@ def _ledger_of(
         remote_senders,
         federated={shard.name for shard in config.shards if shard.driver.topology.is_federated},
         own_down_s=config.own_session_down_s,
+        copying={shard.name for shard in config.shards if shard.driver.sends_copies},
     )
 
 

@@ -73,6 +73,7 @@ class Rig:
     oracles: tuple[Oracle, ...] = tuple(Oracle)
     """The oracles that the shard has."""
     federated: tuple[str, ...] = ()
+    copying: tuple[str, ...] = ()
     silent: set[CanaryName] = field(default_factory=set)
     """Receivers whose session shows no sign of life and has not ended."""
     answers: list[tuple[float, int, Fact]] = field(default_factory=list)
@@ -81,7 +82,13 @@ class Rig:
         canaries = [canary(name, sends=name == SENDER) for name in NODES]
         routes = [Route(SENDER, receiver) for receiver in self.receivers]
         self.ledger = Ledger(
-            canaries, routes, TIMES, SESSION_DOWN_S, {"us-east": self.oracles}, federated=self.federated
+            canaries,
+            routes,
+            TIMES,
+            SESSION_DOWN_S,
+            {"us-east": self.oracles},
+            federated=self.federated,
+            copying=self.copying,
         )
         for name in self.receivers + self.outsiders:
             self.attach(name, NODES[name])

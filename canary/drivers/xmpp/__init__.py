@@ -36,7 +36,8 @@ from canary.events import Oracle, Topology
 def _of_shard(table: Table) -> Capabilities:
     domain, rooms = table.values.get("domain"), table.values.get("rooms")
     if not rooms:
-        return replace(CAPABILITIES, users_gap="without `rooms`, each heartbeat would go to every account")
+        users_gap = "without `rooms`, each heartbeat would go to every account"
+        return replace(CAPABILITIES, users_gap=users_gap, sends_copies=True)
     if isinstance(domain, str) and isinstance(rooms, str) and is_on_other_server(rooms, domain):
         return replace(CAPABILITIES, topology=Topology(rooms_server=rooms))
     return CAPABILITIES

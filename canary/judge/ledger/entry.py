@@ -57,6 +57,8 @@ class LedgerEntry(Struct, eq=False, gc=False):
     """A bug in canary or its driver ended the send."""
     sender_end: End = UNKNOWN_END
     """The sender's labels. The node is that of its session, until the accepting node is known."""
+    is_copied: bool = False
+    """Each receiver is sent a copy of its own, so one arrival does not show that the shard got the others."""
 
     # The routes.
     labelled: LabelledRoutes | None = None
@@ -205,11 +207,8 @@ class LedgerEntry(Struct, eq=False, gc=False):
     @property
     def is_accepted(self) -> bool:
         # A heartbeat that was received or found was accepted, even if the shard never confirmed it.
-        return (
-            self.acked is not None
-            or self.lookups.is_found
-            or any(state.receipt is not None for state in self.routes.values())
-        )
+        has_arrived = any(state.receipt is not None for state in self.routes.values())
+        return self.acked is not None or self.lookups.is_found or (has_arrived and not self.is_copied)
 
     @property
     def is_stored(self) -> bool | None:

@@ -5,7 +5,7 @@ kept for late and duplicate arrivals.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from canary.config import Heartbeats
 from canary.events import ACCEPTED, Acked, Canary, CanaryName, Heartbeat, HeartbeatId, Oracle, Route
@@ -34,6 +34,7 @@ class EntryTable:
         oracles: Mapping[str, tuple[Oracle, ...]],
         remote_senders: Iterable[Canary],
         kept: int,
+        copying: Container[str],
     ) -> None:
         self._sessions = sessions
         self._timing = heartbeats
@@ -42,6 +43,7 @@ class EntryTable:
         self._oracles = oracles
         self._remote_senders = tuple(remote_senders)
         self._kept = kept
+        self._copying = copying
         self.senders = self._senders_of(routes)
         self.round_trips = RoundTrips()
         self.open: dict[HeartbeatId, LedgerEntry] = {}
@@ -67,6 +69,7 @@ class EntryTable:
             sender = self._senders_of(routes)[heartbeat.sender]
         entry = LedgerEntry(heartbeat, sender, sent_at, began_at, overdue_at, deadline_at, lookups)
         entry.round_trip_s = self.round_trips[heartbeat.shard]
+        entry.is_copied = heartbeat.shard in self._copying
         if sender is not None:
             entry.sender_end = sender.presence.here
             entry.undecided = len(sender.routes)

@@ -89,6 +89,7 @@ class Ledger:
         kept: how many closed heartbeats to keep, in place of `REMEMBERED_MAX`.
         federated: the shards whose nodes have stores of their own.
         own_down_s: the time of each shard that does not use `session_down_s`.
+        copying: the shards on which a heartbeat is sent as one message for each receiver.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class Ledger:
         kept: int | None = None,
         federated: Collection[str] = (),
         own_down_s: Mapping[str, float] = {},
+        copying: Collection[str] = (),
     ) -> None:
         self._audit_each = heartbeats.audit_each
         self._federated = federated
@@ -111,7 +113,7 @@ class Ledger:
         self.calls = CallJudge(self._presences, session_down_s, own_down_s)
         self._send_places = SendPlaces(self._presences)
         self._entries = EntryTable(
-            self._sessions, routes, heartbeats, oracles, remote_senders, kept or REMEMBERED_MAX
+            self._sessions, routes, heartbeats, oracles, remote_senders, kept or REMEMBERED_MAX, copying
         )
         self._open = self._entries.open
         self._report = HeartbeatReports(self._sessions)

@@ -67,7 +67,7 @@ def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]
     if state.excuse is Verdict.VOID:
         return Verdict.VOID, state.excuse_reason
     if stored is False:
-        return Verdict.REJECTED, f"{entry.answer}; nothing was stored"
+        return Verdict.REJECTED, f"{entry.answer}; not in the store"
     if state.excuse is Verdict.DETACHED:
         return Verdict.DETACHED, state.excuse_reason
     if not entry.is_accepted:

@@ -119,6 +119,15 @@ def test_a_heartbeat_that_arrived_anywhere_and_is_not_stored_is_lost():
     assert rig.verdicts(beat, FAR) == [Verdict.LOST]
 
 
+@pytest.mark.parametrize(("store", "verdict"), [(False, Verdict.REJECTED), (None, Verdict.UNACKED)])
+def test_the_arrival_of_one_copy_does_not_show_that_the_shard_has_accepted_the_others(store, verdict):
+    rig = Rig(store=store, replay=store, copying=("us-east",))
+    beat = unanswered(rig)
+    rig.receive(beat, SENDER)
+    rig.until(60)
+    assert rig.verdicts(beat, FAR) == [verdict]
+
+
 def test_silence_does_not_count_if_the_send_has_no_answer_by_the_deadline():
     rig = Rig(store=False, replay=False)
     beat = rig.send(answered=False)
