@@ -74,6 +74,8 @@ def find_age_pattern(
     if len(sessions.deaf) < 2 and not sessions.share_a_node:
         return None  # the node of the one deaf session explains it as well
     if _are_only_new_ones_working(sessions, onset_at):
+        if len(sessions.deaf) < 2:
+            return None  # its account explains it as well, because it has not tried a new session
         is_by_age = sessions.share_a_node or _has_renewal_cured(sessions.working, rates)
         return Pattern(Form.OLD_DEAF) if is_by_age else None
     if _has_begun_on_old_sessions(timeline, rates, onset_at, period_s):

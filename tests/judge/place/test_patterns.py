@@ -59,3 +59,23 @@ def test_new_sessions_are_deaf_only_if_none_since_the_onset_works(opened_at, pat
     latest = [trial(*each) for each in product(range(55, 60), ends, ends)]
     symptom.counts = SimpleNamespace(rates_by_labels=lambda: cells_of(Kind.UNDELIVERED, latest))
     assert pattern_of(symptom, timeline, latest) == pattern
+
+
+@pytest.mark.parametrize(("deaf_count", "pattern"), [(1, None), (2, Pattern(Form.OLD_DEAF))])
+def test_one_old_session_that_is_deaf_may_have_a_failing_account(deaf_count, pattern):
+    canaries = make_plan(one_address(""), Random(1), outsiders=False).canaries
+    ends = [End("eu", "a", UNKNOWN, one.name) for one in canaries]
+    deaf = ends[:deaf_count]
+    timeline = Timeline(canaries, 10.0, 0.0)
+    for end in ends:
+        timeline.observe(Attached(end.canary, 0.0 if end in deaf else 40.0, end.node, UNKNOWN, end.canary))
+
+    def trial(at: float, sender: End, receiver: End) -> TrialRecord:
+        route, labels = Route(sender.canary, receiver.canary), Labels("chat", sender, receiver)
+        live = Live.MISSED if receiver in deaf else Live.ARRIVED
+        return TrialRecord(f"{sender.canary}.{at}", route, at, labels, live)
+
+    symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, onset_at=30.0)
+    latest = [trial(*each) for each in product(range(55, 60), ends, ends)]
+    symptom.counts = SimpleNamespace(rates_by_labels=lambda: cells_of(Kind.UNDELIVERED, latest))
+    assert pattern_of(symptom, timeline, latest) == pattern
