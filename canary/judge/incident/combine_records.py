@@ -14,7 +14,8 @@ of five selections of the records:
     alike       the present ones with that same kind   depends on the kind, such as the scope
     counting    those that know of the failed sends    is a share of deliveries over the whole time
 
-A share stands for all shards of the combined record, so it is left out if it was measured only on some.
+A share stands for all shards and the whole time of the combined record. So it is left out if it was measured
+only on some shards, or if the agents have seen failures at different times.
 """
 
 from collections.abc import Callable, Iterable, Sequence, Set
@@ -27,6 +28,7 @@ from canary.events import (
     UNACCEPTED,
     Conjunction,
     Deploy,
+    Episode,
     FailingUsers,
     FailureRecord,
     FunctionPart,
@@ -40,6 +42,7 @@ from canary.events import (
     Rule,
     Scope,
 )
+from canary.events.alarms import APART_S
 from canary.judge.incident.course.phases import with_course
 from canary.judge.place.network import common_evidence
 from canary.judge.place.scope import PROPERTIES, node_names
@@ -68,7 +71,8 @@ class _Records:
         has_failed_sends = any(record.kinds & UNACCEPTED for record in records)
         with_misses = [record for record in records if record.deliveries.missed]
         self.shards = _union(record.shards for record in records)
-        self.counting = _covering(self.shards, with_misses if has_failed_sends and with_misses else records)
+        counting = with_misses if has_failed_sends and with_misses else records
+        self.counting = _covering(self.shards, counting) if _has_whole_time(counting) else ()
         """All records, unless sends have failed. An agent that only receives may not learn of those sends.
         Its record then has no misses, and is left out because it would lower the share."""
 
@@ -123,7 +127,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "stranded": lambda records: max(record.stranded for record in records.alike),
     # The histories of two agents would list each change twice.
     "earlier": lambda records: records.gravest.earlier,
-    "episodes": lambda records: records.gravest.episodes,
+    "episodes": lambda records: _episodes(records.gravest, records.all),
 }
 """The rules for the records of one function.
 
@@ -203,6 +207,26 @@ def _covering(shards: Iterable[str], records: Sequence[FailureRecord]) -> Sequen
     wanted = set(shards)
     complete = [record for record in records if wanted.issubset(record.shards)]
     return complete or (records if wanted.issubset(_union(record.shards for record in records)) else ())
+
+
+def _are_apart(one: FailureRecord, other: FailureRecord) -> bool:
+    """Return True if one of two failures had stopped well before the other began."""
+    first, second = sorted((one, other), key=lambda record: record.onset_wall)
+    return first.has_stopped and first.onset_wall + first.duration_s + APART_S < second.onset_wall
+
+
+def _has_whole_time(records: Sequence[FailureRecord]) -> bool:
+    """Return True if one of the records overlaps in time with all others."""
+    return any(not any(_are_apart(record, other) for other in records) for record in records)
+
+
+def _episodes(leading: FailureRecord, records: Sequence[FailureRecord]) -> tuple[Episode, ...]:
+    """Return the episodes of `leading`, and those that other agents have seen at another time."""
+    ended = (record for record in records if record.has_stopped and _are_apart(record, leading))
+    others = [replace(episode, is_present=False) for record in ended for episode in record.episodes]
+    if not others:
+        return leading.episodes
+    return tuple(sorted((*leading.episodes, *others), key=lambda episode: episode.begin_wall))
 
 
 def _current_share(records: Sequence[FailureRecord], shards: Sequence[str]) -> Rate:

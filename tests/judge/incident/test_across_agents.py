@@ -397,6 +397,17 @@ def test_a_record_of_only_the_last_part_does_not_raise_the_mean_share():
     assert combined([whole, last_part]).deliveries == Rate(40, 100)
 
 
+def test_failures_at_different_times_are_listed_in_order_and_have_no_common_share():
+    def seen(kind: Kind, begin_wall: float, last_wall: float, share: Rate) -> Incident:
+        times = {"onset_wall": begin_wall, "last_failure_wall": last_wall}
+        episode = Episode(kind, begin_wall, last_wall, is_present=True)
+        return incident(kind.value, kind, **times, deliveries=share, worst=share, episodes=(episode,))
+
+    both = combined([seen(Kind.DETACHED, 20.0, 60.0, TEN), seen(Kind.UNDELIVERED, 80.0, 90.0, Rate(1, 4))])
+    assert [episode.kind for episode in both.episodes] == [Kind.DETACHED, Kind.UNDELIVERED]
+    assert both.deliveries == both.worst == Rate(0, 0)
+
+
 def test_a_chat_behind_one_address_is_not_down_once_an_agent_has_sessions_again():
     episode = Episode(Kind.DETACHED, 100.0, 130.0, is_present=False, down_shards=("us",))
     returned = incident("i2", Kind.DETACHED, resolved_wall=None, episodes=(episode,))
