@@ -22,7 +22,8 @@ from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.outputs.alerts.routing.router import Router
 from canary.outputs.alerts.standing import StandingKeys, with_first_run_note
 from canary.outputs.briefing import briefing
-from canary.outputs.news.due import Message, message_due
+from canary.outputs.briefing.wordings import sentences
+from canary.outputs.news.due import FRESH_S, Message, message_due
 from canary.outputs.news.situation import (
     Address,
     OperatorSilences,
@@ -31,6 +32,7 @@ from canary.outputs.news.situation import (
     Subject,
 )
 from canary.outputs.status.other_regions import with_working_regions
+from canary.outputs.text import time_text
 from canary.supervision import RESTART_MAX_S, isolated
 
 
@@ -248,6 +250,8 @@ class Recipient:
         return True  # a bug must not lose an alert
 
     async def _deliver(self, due: DueNotification) -> AttemptResult:
+        if due.stage == "opened" and not due.is_refresh:
+            due = replace(due, notice=_with_time_of_results(due.notice, self.link.answers.wall()))
         standing = self.receiver.around.standing
         repeats_pages = self.receiver.is_paced and not self.receiver.needs(self.address).standing_keys
         if due.stage == "opened" and repeats_pages and standing and standing.is_first_run:
@@ -264,3 +268,18 @@ class Recipient:
                 await stopping.wait()
                 return False
         return True
+
+
+def _with_time_of_results(page: Notification, wall: float) -> Notification:
+    """Return a delayed page with the time of its results, if they are old. Its headline is in the present.
+
+    The page does not wait for a further failure, because the agent may be unable to test.
+    """
+    incident = page.incident
+    if page.brief is None or incident is None or incident.has_stopped or incident.last_failure_wall is None:
+        return page
+    age_s = wall - incident.last_failure_wall
+    if min(age_s, wall - (incident.alerted_wall or 0.0)) <= FRESH_S:
+        return page
+    dated = f"These results are from {time_text(incident.last_failure_wall, age_s)}."
+    return page.showing(page.brief, sentences(dated, page.news), page.remarks)

@@ -29,7 +29,9 @@ from canary.outputs.news.differences import UNRECOVERED, News
 from canary.outputs.news.situation import SETTLE_S, STEADY_S, Situation, Topic
 
 FRESH_S = 30.0
-"""A page that was delayed for longer is not sent while the failure has stopped. A relapse pages."""
+"""A page that was delayed for longer is not sent while the failure has stopped. A relapse pages.
+
+If it has not stopped, the page is sent. It then states the time of results that are older than this."""
 
 
 class Message(Enum):

@@ -246,6 +246,19 @@ async def test_a_delayed_page_is_sent_only_while_the_failure_lasts(autojump_cloc
     assert world.words() == ["PAGE"]
 
 
+@pytest.mark.parametrize(("delay_s", "is_dated"), [(10, False), (80, True)])
+async def test_a_delayed_page_states_the_time_of_old_results(autojump_clock, delay_s, is_dated):
+    async with fleet("a") as world:
+        agent = world.start("a")
+        agent.failure = "retry"
+        agent.sees()
+        await trio.sleep(delay_s)
+        agent.failure = ""
+        await trio.sleep(70)
+    assert world.words() == ["PAGE"]
+    assert ("These results are from" in world.texts()[0]) is is_dated
+
+
 async def test_a_relapse_while_the_recovery_is_sent_is_not_lost(autojump_clock):
     async with fleet("a") as world:
         (agent,) = await paged(world)
