@@ -206,9 +206,10 @@ class LedgerEntry(Struct, eq=False, gc=False):
 
     @property
     def is_accepted(self) -> bool:
-        # A heartbeat that was received or found was accepted, even if the shard never confirmed it.
-        has_arrived = any(state.receipt is not None for state in self.routes.values())
-        return self.acked is not None or self.lookups.is_found or (has_arrived and not self.is_copied)
+        if self.acked is not None or self.lookups.is_found:
+            return True
+        # An arrival shows it too, even if the shard never confirmed the heartbeat.
+        return not self.is_copied and any(state.receipt is not None for state in self.routes.values())
 
     @property
     def is_stored(self) -> bool | None:
