@@ -212,6 +212,15 @@ class LedgerEntry(Struct, eq=False, gc=False):
         return not self.is_copied and any(state.receipt is not None for state in self.routes.values())
 
     @property
+    def is_acceptance_assumed(self) -> bool:
+        """True if the heartbeat is another agent's, and nothing shows that the shard has got all its copies.
+
+        `acked` then stands only for the arrival of one copy. The sender's report sets `accepted_at`.
+        """
+        is_unreported = self.acked is not None and self.accepted_at == inf
+        return self.is_copied and is_unreported and not self.lookups.is_found
+
+    @property
     def is_stored(self) -> bool | None:
         """Whether the heartbeat is in the store, or None if that is unknown."""
         found = self.lookups.stored.found
@@ -237,7 +246,8 @@ class LedgerEntry(Struct, eq=False, gc=False):
         """
         if self.acked is None or self.answered_at is None:
             return False
-        return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S
+        must_be_stored = answer.began_at >= self.answered_at + AUDIT_AFTER_S
+        return answer.found or (must_be_stored and not self.is_acceptance_assumed)
 
     # --- the next check
 

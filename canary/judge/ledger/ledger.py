@@ -188,7 +188,8 @@ class Ledger:
     def date_acceptance(self, heartbeat: HeartbeatId, at: float) -> None:
         """Record that the shard had accepted another agent's heartbeat by the time `at`.
 
-        The heartbeat is reported as reordered if one that was sent after `at` arrives before it.
+        The heartbeat is reported as reordered if one that was sent after `at` arrives before it. If it was
+        sent as copies, only this report shows that the shard has got them all.
         """
         entry = self._open.get(heartbeat) or self._entries.finished.get(heartbeat)
         if isinstance(entry, LedgerEntry):  # a compact record has arrived everywhere, and needs no time

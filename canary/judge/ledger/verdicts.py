@@ -60,6 +60,9 @@ def _lookup_faults(entry: LedgerEntry) -> str:
 
 def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]:
     """Judge a route on which nothing has arrived, after the deadline and the last lookup."""
+    if entry.is_acceptance_assumed:
+        reason = "no receipt; the sending agent has not reported that the chat accepted this copy"
+        return (state.excuse, state.excuse_reason) if state.excuse else (Verdict.UNACKED, reason)
     stored = entry.is_stored  # None if unknown, as is `replayed`
     replayed = entry.lookups.replayed.found
     if stored is False and entry.is_accepted:

@@ -19,9 +19,8 @@ class RemoteRig(Rig):
     def __post_init__(self) -> None:
         self.now, self.receivers = -90.0, (FAR, AFAR)
         routes = [Route(SENDER, FAR), Route(SENDER, AFAR)]
-        self.ledger = Ledger(
-            [canary(FAR), canary(AFAR)], routes, TIMES, SESSION_DOWN_S, {}, [canary(SENDER, sends=True)]
-        )
+        receivers, senders = [canary(FAR), canary(AFAR)], [canary(SENDER, sends=True)]
+        self.ledger = Ledger(receivers, routes, TIMES, SESSION_DOWN_S, {}, senders, copying=self.copying)
         for name in self.receivers:
             self.attach(name, NODES[name])
         self.until(-1.0)
@@ -60,6 +59,18 @@ def test_a_heartbeat_of_another_agent_is_recorded_as_such_and_has_no_trial_of_th
     record = rig.records(heartbeat)[-1]
     assert (record.remote, record.latency_error_s, record.answer) == (True, 0.02, "accepted")
     assert rig.trials(Aspect.SEND) == []
+
+
+@pytest.mark.parametrize(("is_reported", "verdict"), [(True, Verdict.LOST), (False, Verdict.UNACKED)])
+def test_a_copy_is_lost_only_if_its_sender_has_reported_that_the_shard_accepted_it(is_reported, verdict):
+    rig = RemoteRig(store=False, replay=False, copying=("us-east",))
+    heartbeat = rig.expect()
+    rig.receive(heartbeat, FAR)
+    rig.until(1.1)
+    if is_reported:
+        rig.ledger.date_acceptance(heartbeat.id, 0.05)
+    assert rig.final_verdicts(heartbeat) == (Verdict.DELIVERED, verdict)
+    assert any(trial.failed for trial in rig.trials(Aspect.LOOK)) == is_reported
 
 
 def test_the_sender_needs_no_session_in_this_agent():
