@@ -82,7 +82,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     mean share.
 
     Those that its failed sends or lost sessions have prevented count as failed.
-    While sends fail or some nodes are down, only the agent's own senders count.
+    While sends fail or nodes are down, only the agent's own senders count. An agent without any states no
+    share once it has lost sessions: the total is then 0.
     For a function that is probed, these are the results of its probes.
     """
     unfound: int = 0

@@ -209,7 +209,7 @@ def _covering(shards: Iterable[str], records: Sequence[FailureRecord]) -> Sequen
     return complete or (records if wanted.issubset(_union(record.shards for record in records)) else ())
 
 
-def _are_apart(one: FailureRecord, other: FailureRecord) -> bool:
+def _are_at_different_times(one: FailureRecord, other: FailureRecord) -> bool:
     """Return True if one of two failures had stopped well before the other began."""
     first, second = sorted((one, other), key=lambda record: record.onset_wall)
     return first.has_stopped and first.onset_wall + first.duration_s + APART_S < second.onset_wall
@@ -217,12 +217,12 @@ def _are_apart(one: FailureRecord, other: FailureRecord) -> bool:
 
 def _has_whole_time(records: Sequence[FailureRecord]) -> bool:
     """Return True if one of the records overlaps in time with all others."""
-    return any(not any(_are_apart(record, other) for other in records) for record in records)
+    return any(not any(_are_at_different_times(record, other) for other in records) for record in records)
 
 
 def _episodes(leading: FailureRecord, records: Sequence[FailureRecord]) -> tuple[Episode, ...]:
     """Return the episodes of `leading`, and those that other agents have seen at another time."""
-    ended = (record for record in records if record.has_stopped and _are_apart(record, leading))
+    ended = (record for record in records if record.has_stopped and _are_at_different_times(record, leading))
     others = [replace(episode, is_present=False) for record in ended for episode in record.episodes]
     if not others:
         return leading.episodes
@@ -252,7 +252,7 @@ def _share_of_whole_time(records: Sequence[FailureRecord]) -> Rate:
     A record that began later covers only the end of the failure, and would distort the mean.
     """
     longest = max(records, key=lambda record: record.duration_s, default=None)
-    if longest and longest.deliveries.missed:
+    if longest and (longest.deliveries.missed or not longest.deliveries.total):
         latest_onset_wall = longest.onset_wall + max(EARLY_ONSET_S, longest.duration_s / 2)
         records = [record for record in records if record.onset_wall <= latest_onset_wall]
     return Rate.sum_of(record.deliveries for record in records)

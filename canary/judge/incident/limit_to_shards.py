@@ -144,6 +144,9 @@ def _as_one(records: Sequence[Incident]) -> Incident:
     whole = combined(parts)
     # `combined` may leave out a record that began late, which is right for that of a further agent. Here
     # such a record has deliveries that the others lack, so all are added up.
+    counted_shards = {record.shards[0] for record in records if record.deliveries.total}
+    if not counted_shards.issuperset(whole.shards):  # the share of some shards would be stated for all
+        return replace(whole, deliveries=Rate(0, 0), worst=Rate(0, 0))
     mean = Rate.sum_of(record.deliveries for record in records)
     return replace(whole, deliveries=mean, worst=max(whole.worst, mean, key=lambda rate: rate.share))
 

@@ -213,6 +213,15 @@ def due_deliveries(tests: HeartbeatTests, failure: Outline, from_at: float) -> l
     return tests.sorted_without_stalls(results)
 
 
+def knows_all_due(tests: HeartbeatTests, failure: Outline) -> bool:
+    """Return False if the agent only receives, and has lost sessions during the failure.
+
+    It learns of heartbeats through its sessions. The deliveries of the worst time may thus be unknown to it.
+    """
+    has_sender = any(canary.sends for canary in tests.timeline.serving(tests.shard))
+    return has_sender or Kind.DETACHED not in failure.kinds
+
+
 def _skipped_deliveries(
     tests: HeartbeatTests, from_at: float, refused_senders: Set[str], counts_sessions: bool
 ) -> list[Result]:

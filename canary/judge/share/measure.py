@@ -34,6 +34,7 @@ from canary.judge.share.heartbeats import (
     HeartbeatTests,
     Measuring,
     due_deliveries,
+    knows_all_due,
     probe_results,
 )
 from canary.judge.share.present_rows import shard_results
@@ -136,6 +137,8 @@ def measure(
     share = replace(before, current=current, worst=worst, deliveries=mean, due=due)
     if is_of_probes:
         return replace(share, late_s=_late_probes_s(sources, failure, before.late_s, now))
+    if not all(knows_all_due(reading.tests, failure) for reading in readings):
+        share = replace(share, worst=Rate(0, 0), deliveries=Rate(0, 0))
     share = _with_rows(sources, readings, share)
     return replace(share, late_s=_slow_read_s(failure, share.measured))
 

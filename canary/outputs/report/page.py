@@ -114,7 +114,8 @@ def _is_about_deliveries(incident: Incident) -> bool:
         return False
     row = incident_leading_row(incident)
     is_about_others = row is not None and (row.state is RowState.SLOW or row.activity in _NO_DELIVERIES)
-    return not is_about_others or incident.deliveries.missed > 0
+    was_down = any(episode.down_shards for episode in incident.episodes)
+    return not is_about_others or was_down or incident.deliveries.missed > 0
 
 
 def _shards_worst_first(report: Report) -> list[str]:

@@ -391,10 +391,11 @@ def test_an_account_that_can_send_explains_only_what_it_should_receive(route, in
     assert len(merged(eu=[incident(routes=(route,))], us=[deaf])) == incidents
 
 
-def test_a_record_of_only_the_last_part_does_not_raise_the_mean_share():
-    whole = incident(onset_wall=50.0, last_failure_wall=150.0, deliveries=Rate(40, 100))
+@pytest.mark.parametrize("mean", [Rate(40, 100), Rate(0, 0)])
+def test_a_record_of_only_the_last_part_does_not_give_the_mean_share(mean):
+    whole = incident(onset_wall=50.0, last_failure_wall=150.0, deliveries=mean)
     last_part = incident("i2", onset_wall=110.0, last_failure_wall=150.0, deliveries=Rate(40, 40))
-    assert combined([whole, last_part]).deliveries == Rate(40, 100)
+    assert combined([whole, last_part]).deliveries == mean
 
 
 def test_failures_at_different_times_are_listed_in_order_and_have_no_common_share():

@@ -60,6 +60,13 @@ def test_a_failure_after_the_end_of_all_listed_ones_begins_anew():
     assert (limited.opened_wall, limited.resolved_wall) == (900.0, None)
 
 
+def test_a_share_needs_counts_of_each_listed_shard():
+    counts = {"a": Rate(1, 10), "b": Rate(3, 10), "c": Rate(0, 0)}
+    three = whole(*(replace(record(shard, 100.0), deliveries=rate) for shard, rate in counts.items()))
+    assert limited_to(three, ["a", "b"]).deliveries == Rate(4, 20)
+    assert limited_to(three, ["a", "c"]).deliveries == Rate(0, 0)
+
+
 def test_two_failures_of_one_shard_count_its_tests_once():
     rows = (ResultRow(Activity.RECEIVE, RowState.FAILING, 10, 5),)
     records = (

@@ -45,8 +45,8 @@ LATE_S = 8.0
 class Rig:
     """A failure that begins at the time 0. Each node has a canary of the same name."""
 
-    def __init__(self, kind=Kind.UNDELIVERED, nodes=NODES, is_balanced=False, absent=()):
-        canaries = [Canary(one, "here", "chat", "", True, node="" if is_balanced else one) for one in nodes]
+    def __init__(self, kind=Kind.UNDELIVERED, nodes=NODES, is_balanced=False, absent=(), sends=True):
+        canaries = [Canary(one, "here", "chat", "", sends, node="" if is_balanced else one) for one in nodes]
         self.history, self.timeline = TrialHistory(), Timeline(canaries, 5.0, 0.0)
         for node in nodes:
             if node not in absent:
@@ -206,6 +206,15 @@ def test_a_canary_without_a_session_fails_the_deliveries_from_and_to_it_once_tha
         == share
     )
     assert not rig.row().failed
+
+
+@pytest.mark.parametrize(("also", "is_known"), [((), True), ((Kind.DETACHED,), False)])
+def test_an_agent_that_only_receives_has_no_share_of_a_time_in_which_it_had_no_sessions(also, is_known):
+    rig = Rig(sends=False)
+    rig.failure, rig.senders, rig.now = replace(rig.failure, also=also), ("far",), 30
+    failure = rig.play(15, lambda sender, receiver: Verdict.UNDELIVERED if receiver == "n1" else None)
+    assert failure.current.share == pytest.approx(1 / 3)
+    assert (bool(failure.deliveries.total), bool(failure.worst.total)) == (is_known, is_known)
 
 
 def test_a_frozen_session_misses_the_messages_whose_deadline_passes_meanwhile():

@@ -11,6 +11,7 @@ from canary.events import (
     Attempted,
     Availability,
     Detached,
+    Episode,
     Excuse,
     HeartbeatId,
     Kind,
@@ -116,6 +117,20 @@ def test_an_incident_of_reads_has_its_failed_read_and_no_chart_of_deliveries_tha
     assert "FAILED read: HTTP 503" in said
     assert not [words for words in ("Availability", "between nodes Of", "DELIVERED") if words in said]
     assert f"canary trace {read.id}" in render_postmortem(report)
+
+
+def test_a_shard_that_was_down_has_the_chart_of_deliveries_even_without_a_mean_share(tmp_path):
+    rows = (ResultRow(Activity.CONNECT, RowState.FAILING, 2, 2, kinds=((Kind.DETACHED, 2),)),)
+    about = replace(
+        incident(resolved=True),
+        kind=Kind.DETACHED,
+        deliveries=Rate(0, 0),
+        worst=Rate(0, 0),
+        measured=(ShardResults("us-east", rows, rows),),
+        episodes=(Episode(Kind.DETACHED, 100.0, 160.0, False, down_shards=("us-east",)),),
+    )
+    with journal_of(tmp_path, [closed(heartbeat(seq, float(seq))) for seq in range(90, 170)]) as journal:
+        assert "Availability" in words_of(render_page(incident_report(journal, about)))
 
 
 def test_a_period_lists_only_attributes_that_separate_its_failures():
