@@ -27,7 +27,7 @@ Pass each fact to `observe`, and call `advance` at `next_deadline`. Both return 
 module and `canary.judge.finder` pass the findings of one part to the next.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -64,6 +64,7 @@ from canary.events import (
     Stalled,
     Tier,
     Tried,
+    Unanswered,
     Visited,
     Withdrawn,
 )
@@ -150,9 +151,10 @@ class Watch:
         self._shards = tuple(routes_by_shard)
         self._shards_with_own_sender = {canary.shard for canary in canaries if canary.sends}
 
-        self._ledger = _ledger_of(config, canaries, routes, remote_senders)
+        copying = {shard.name for shard in config.shards if shard.driver.sends_copies}
+        self._ledger = _ledger_of(config, canaries, routes, remote_senders, copying)
         channels = {shard.name: shard.channels for shard in config.shards}
-        self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat)
+        self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat, copying)
         paths = Paths(canaries, wall_offset_s)
         self._joiner = joiner = FailureJoiner(carried, probes, wall_offset_s, new_id, on_bug, memory, paths)
         self._users = UserWatch(config, planned, spare_users, joiner)
@@ -461,7 +463,7 @@ class Watch:
     def _take_remote(self, remote_findings: Iterable[RemoteFinding]) -> list[Finding | Batch]:
         """Pass what is known about the heartbeats of other agents to the ledger, and return the findings.
 
-        Their `Acked` and `Received` are not returned, because the outputs get those from elsewhere.
+        Their answers and arrivals are not returned, because the outputs get those from elsewhere.
         """
         findings: list[Finding | Batch] = []
         for finding in remote_findings:
@@ -473,7 +475,7 @@ class Watch:
                     findings += [finding, *self._pass_to_finder(self._ledger.expect_remote(finding, routes))]
                 case RemoteAcceptance():
                     self._ledger.date_acceptance(finding.heartbeat, finding.at)
-                case Acked() | Received():
+                case Acked() | Unanswered() | Received():
                     findings += self._pass_to_finder(self._ledger.observe_all((finding,)))
                 case SearchDue() | Skipped():
                     findings.append(finding)
@@ -506,7 +508,11 @@ def watch_of(
 
 
 def _ledger_of(
-    config: Config, canaries: Sequence[Canary], routes: Sequence[Route], remote_senders: Sequence[Canary]
+    config: Config,
+    canaries: Sequence[Canary],
+    routes: Sequence[Route],
+    remote_senders: Sequence[Canary],
+    copying: Collection[str],
 ) -> Ledger:
     return Ledger(
         canaries,
@@ -517,7 +523,7 @@ def _ledger_of(
         remote_senders,
         federated={shard.name for shard in config.shards if shard.driver.topology.is_federated},
         own_down_s=config.own_session_down_s,
-        copying={shard.name for shard in config.shards if shard.driver.sends_copies},
+        copying=copying,
     )
 
 

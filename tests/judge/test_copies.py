@@ -36,15 +36,17 @@ nodes = { n1 = "https://n1.chat.test", n2 = "https://n2.chat.test" }
     ("rooms", "answer", "verdict"),
     [
         ("", SendAnswer.UNANSWERED, Verdict.UNACKED),
+        ("", SendAnswer.REFUSED, Verdict.UNACKED),
         ("", SendAnswer.ACCEPTED, Verdict.UNDELIVERED),
+        ("", None, Verdict.UNDELIVERED),  # a server with a rate limit leaves no room for reports
         ('rooms = "rooms.chat.test"', SendAnswer.UNANSWERED, Verdict.UNDELIVERED),
     ],
 )
-def test_an_agent_that_only_receives_needs_the_senders_report_to_blame_a_missing_copy(rooms, answer, verdict):
+def test_a_copy_is_not_undelivered_if_another_agent_reports_that_its_send_failed(rooms, answer, verdict):
     plan = make_plan(parse(CONFIG + rooms, {"S": "s"}, str, Drivers()), Random(1), ("us",))
     reached, missing = (canary.name for canary in plan.canaries if canary.member)
     first, second = (f"e1.{plan.remote_senders[0].name}.{seq}" for seq in range(2))
-    report = SenderReport(earlier=(EarlierSend(1.0, answer),))
+    report = SenderReport(earlier=(EarlierSend(1.0, answer),)) if answer else None
     facts = [
         Attached(reached, 1.0, "n1", "b1", "1"),
         Attached(missing, 1.0, "n2", "b1", "2"),

@@ -224,6 +224,8 @@ class LedgerEntry(Struct, eq=False, gc=False):
     def is_stored(self) -> bool | None:
         """Whether the heartbeat is in the store, or None if that is unknown."""
         found = self.lookups.stored.found
+        if found is False and self.is_acceptance_assumed:
+            return None  # the store has not lost a copy that the shard never got
         if (
             found is False
             and self.acked is None

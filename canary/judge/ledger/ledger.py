@@ -368,6 +368,8 @@ class Ledger:
                 self._record_send_result(entry, at, Kind.REJECTED, reason, fact.code)
                 self._silence.excuse_routes(entry, at, Verdict.VOID if excused else Verdict.REJECTED, reason)
             case Unanswered(_, at, reason, bug):
+                if entry.is_acceptance_assumed:  # the sender's report refutes the assumption
+                    entry.acked = None
                 self._place_failed_send(entry, fact)
                 entry.bug, entry.failed_http_version = bug, fact.http_version
                 if bug:

@@ -19,7 +19,7 @@ Read `RemoteSenders._discover` first. `remote_clock.py` decides when a heartbeat
 which node accepted it, and `remote_searches.py` when to search.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from math import inf
 from typing import NamedTuple
 
@@ -42,6 +42,7 @@ from canary.events import (
     Sent,
     SentElsewhere,
     Skipped,
+    Unanswered,
 )
 from canary.judge.ledger.remote_clock import CLOCK_DOUBT_S, RemoteClock
 from canary.judge.ledger.remote_nodes import NODE_WITHIN_S, AcceptingNodes, AssumedNode
@@ -73,7 +74,7 @@ class RemoteAcceptance(NamedTuple):
     at: float
 
 
-RemoteFinding = SentElsewhere | Acked | Received | RemoteAcceptance | SearchDue | Skipped
+RemoteFinding = SentElsewhere | Acked | Unanswered | Received | RemoteAcceptance | SearchDue | Skipped
 """The events that `RemoteSenders` returns. The ledger must process them in the same order."""
 
 
@@ -81,7 +82,8 @@ class RemoteSenders:
     """Follows the `senders` of other agents, on behalf of the `receivers` of this one.
 
     Pass every fact to `observe` before the ledger gets it, and call `advance` at the time that
-    `next_deadline` returns. `channels` are the channels of each shard.
+    `next_deadline` returns. `channels` are the channels of each shard. `copying` are the shards on which a
+    heartbeat is one message for each receiver, so that it may arrive although the send of a copy has failed.
     """
 
     def __init__(
@@ -90,7 +92,9 @@ class RemoteSenders:
         receivers: Iterable[Canary],
         channels: Mapping[str, tuple[str, ...]],
         heartbeats: Heartbeats,
+        copying: Container[str] = (),
     ) -> None:
+        self._copying = copying
         self._shards: dict[str, FollowedShard] = {}
         self._senders: dict[CanaryName, FollowedSender] = {}
         for canary in senders:
@@ -320,6 +324,10 @@ class RemoteSenders:
                     self._mark_unclear(sender, heartbeat_id, due_at)
                 case SendAnswer.REFUSED | SendAnswer.SKIPPED:
                     sender.unclear.pop(heartbeat_id, None)
+            has_failed = earlier.answer in (SendAnswer.UNANSWERED, SendAnswer.REFUSED)
+            if has_failed and sender.canary.shard in self._copying:
+                self._nodes.assumed.pop(heartbeat_id, None)
+                findings.append(Unanswered(heartbeat_id, later.at, "the sending agent got no confirmation"))
         return findings
 
     def _confirm(

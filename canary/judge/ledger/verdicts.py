@@ -60,9 +60,6 @@ def _lookup_faults(entry: LedgerEntry) -> str:
 
 def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]:
     """Judge a route on which nothing has arrived, after the deadline and the last lookup."""
-    if entry.is_acceptance_assumed:
-        reason = "no receipt; the sending agent has not reported that the chat accepted this copy"
-        return (state.excuse, state.excuse_reason) if state.excuse else (Verdict.UNACKED, reason)
     stored = entry.is_stored  # None if unknown, as is `replayed`
     replayed = entry.lookups.replayed.found
     if stored is False and entry.is_accepted:
@@ -88,6 +85,8 @@ def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]
 
 def _why_unknown(entry: LedgerEntry, oracle: Oracle) -> str:
     if oracle is Oracle.STORED and entry.lookups.stored.found is False:
+        if entry.is_acceptance_assumed:
+            return "not in the store, but the sending agent has not reported that the chat accepted this copy"
         return "the store was asked before the heartbeat arrived anywhere"
     name = "store" if oracle is Oracle.STORED else "replay"
     if oracle in entry.lookups.oracles:

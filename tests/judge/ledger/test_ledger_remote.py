@@ -61,7 +61,7 @@ def test_a_heartbeat_of_another_agent_is_recorded_as_such_and_has_no_trial_of_th
     assert rig.trials(Aspect.SEND) == []
 
 
-@pytest.mark.parametrize(("is_reported", "verdict"), [(True, Verdict.LOST), (False, Verdict.UNACKED)])
+@pytest.mark.parametrize(("is_reported", "verdict"), [(True, Verdict.LOST), (False, Verdict.UNDELIVERED)])
 def test_a_copy_is_lost_only_if_its_sender_has_reported_that_the_shard_accepted_it(is_reported, verdict):
     rig = RemoteRig(store=False, replay=False, copying=("us-east",))
     heartbeat = rig.expect()
