@@ -224,15 +224,13 @@ class LedgerEntry(Struct, eq=False, gc=False):
     def is_stored(self) -> bool | None:
         """Whether the heartbeat is in the store, or None if that is unknown."""
         found = self.lookups.stored.found
-        if found is False and self.is_acceptance_assumed:
-            return None  # the store has not lost a copy that the shard never got
-        if (
-            found is False
-            and self.acked is None
-            and self._first_appeared_after(self.lookups.stored.denied_at)
-        ):
+        if found is not False:
+            return found
+        if self.is_acceptance_assumed:
+            return None  # the shard may never have got this copy
+        if self.acked is None and self._first_appeared_after(self.lookups.stored.denied_at):
             return None  # the unconfirmed send may have been stuck until after the store's final "not found"
-        return found
+        return False
 
     def _first_appeared_after(self, at: float) -> bool:
         """Return True if the heartbeat has arrived or was found by a lookup, but only after the time `at`."""
