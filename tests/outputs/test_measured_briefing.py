@@ -325,11 +325,30 @@ def test_a_fault_that_turns_into_another_keeps_its_begin():
     )
     brief = briefing(measured(Kind.REJECTED, NOWHERE, ALL_REFUSED, episodes=episodes))
     begin, turn = time_text(ONSET, 0.0), time_text(ONSET + 600, 0.0)
-    assert brief.headline.endswith(f"sends fail (refused by the chat), since {begin}")
+    assert brief.headline.endswith(f"sends fail (refused by the chat), as part of an incident since {begin}")
     assert (
         brief.ending
         == f"In order: messages were slow or late from {begin} to {turn}; sends fail since {turn}."
     )
+
+
+@pytest.mark.parametrize("has_paused", [False, True])
+@pytest.mark.parametrize(
+    ("shards", "down_after_s", "is_part"), [(("us",), 3, False), (("us",), 60, True), (("eu", "us"), 3, True)]
+)
+def test_an_outage_has_the_begin_of_the_incident_only_if_it_began_then(
+    shards, down_after_s, is_part, has_paused
+):
+    episodes = (
+        Episode(Kind.DETACHED, ONSET, ONSET + down_after_s, False),
+        Episode(Kind.DETACHED, ONSET + down_after_s, ONSET + 90, True, down_shards=shards),
+    )
+    outages = tuple(Outage(shard, ("n1",), 1, is_total=True) for shard in shards)
+    times = {"episodes": episodes, "last_failure_wall": ONSET + 90, "has_paused": has_paused}
+    brief = briefing(measured(Kind.DETACHED, NOWHERE, shards=shards, outages=outages, **times))
+    assert " down" in brief.headline
+    assert ("as part of an incident" in brief.headline) == is_part
+    assert ("connect to at least one shard" in brief.ending) == (len(shards) > 1)
 
 
 def test_a_few_failures_of_another_kind_do_not_take_the_title():

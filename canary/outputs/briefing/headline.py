@@ -2,6 +2,7 @@
 
 A headline is the shards, a *symptom* such as `22% of messages do not arrive`, and the time. `row_symptoms.py`
 words the symptom of a failure of delivery. The times are the incident's first and last failure, of any kind.
+If the symptom has not lasted for all that time, they follow the words `as part of an incident`.
 `[is|was]` has the present and the past tense. The form depends on the phase:
 
     failing           us-east: 22% of messages do not arrive, since 22:16:57 UTC
@@ -29,6 +30,7 @@ from canary.events import (
     Scope,
     Unobserved,
 )
+from canary.events.alarms import APART_S
 from canary.functions import TEXT
 from canary.judge.place.incident_place import incident_place
 from canary.judge.place.suspects import (
@@ -73,6 +75,8 @@ def short_headline(incident: Incident) -> str:
 def failure_clause(incident: Incident, shown_s: float) -> str:
     """Return what fails and when, such as `22% of messages do not arrive, since 22:16:57 UTC`."""
     when = _when_text(incident, shown_s)
+    if not _has_lasted_throughout(incident):
+        when = f"as part of an incident {when}"
     if age_s := incident.session_age_s:
         age = in_tense(f"connections [break|broke] after {duration_text(age_s)}", incident.has_stopped)
         if incident.kind is Kind.DETACHED or is_down(incident):  # a share, or "is down", shows only a moment
@@ -108,6 +112,24 @@ def _when_text(incident: Incident, shown_s: float) -> str:
     if incident.may_be_older:
         return f"from {onset} or earlier, for at least {lasted}"
     return f"from {onset} for {lasted}"
+
+
+def _has_lasted_throughout(incident: Incident) -> bool:
+    """Return True if one episode of the headline's symptom covers the incident, or if it has no episodes."""
+    parts = [incident] if incident.function == TEXT else described_parts(incident)
+    if not any(part.episodes for part in parts):
+        return True
+    episodes = [episode for part in parts for episode in part.episodes if episode.kind is part.kind]
+    if is_down(incident) or is_unreachable(incident):
+        if len(incident.shards) > 1:  # an episode begins when the first of them goes down
+            return False
+        episodes = [episode for episode in episodes if episode.down_shards or not incident.down_shards]
+    end_wall = incident.onset_wall + incident.duration_s
+    return any(
+        episode.begin_wall <= incident.onset_wall + APART_S
+        and (episode.last_wall >= end_wall - APART_S or (episode.is_present and not incident.has_stopped))
+        for episode in episodes
+    )
 
 
 def _outage_clause(incident: Incident) -> str:

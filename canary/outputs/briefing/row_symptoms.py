@@ -190,7 +190,8 @@ def _span_text(span: _Span, incident: Incident, rows: Sequence[ResultRow], shown
         end += " or later"
     when = f"since {begin}" if span.goes_on else f"from {begin} to {end}"
     if span.is_outage:
-        return in_tense(f"no test client [can|could] connect {when}", not span.goes_on)
+        to_shard = " to at least one shard" if len(incident.shards) > 1 else ""
+        return in_tense(f"no test client [can|could] connect{to_shard} {when}", not span.goes_on)
     if span.goes_on:  # its row has the figures
         return f"{symptom_text(span.kind)} {when}"
     # A row has the figures of one kind, and until the failure stops only those of the present.

@@ -63,6 +63,11 @@ def test_an_outage_inside_a_slowdown_pages_again_and_has_its_own_times():
     slow, down, over = (state(played, at) for at in (39, 54, 75))
     assert (slow.kind, is_down(down), News.PAGES in news(slow, down)) == (Kind.LATE, True, True)
     assert down.since_wall == pytest.approx(BORN_WALL + 40, abs=1)
+    assert ["as part of an incident" in failure_clause(one, 0.0) for one in (slow, down, over)] == [
+        False,
+        True,
+        True,
+    ]
     assert (over.escalations, over.is_failing, is_down(over)) == (1, False, False)
     assert [(one.kind, bool(one.down_shards)) for one in over.episodes][:2] == [
         (Kind.LATE, False),
