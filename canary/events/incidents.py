@@ -78,9 +78,9 @@ class FailureRecord(Struct, frozen=True, gc=False):
     counted_wall: float = 0.0
     """The time up to which the rates of scope and lookups are counted. 0 before the first count."""
     deliveries: Rate = Rate(0, 0)
-    """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the
-    mean share.
+    """The mean share of failed deliveries on its shards, from the onset to the last failure.
 
+    It is weighted by time, and its total is the number of deliveries that the agent has counted.
     Those that its failed sends or lost sessions have prevented count as failed.
     While sends fail or nodes are down, only the agent's own senders count. An agent without any states no
     share once it has lost sessions: the total is then 0.

@@ -298,7 +298,7 @@ def statistics_lines(incident: Incident) -> list[str]:
         place = scope_text(part.scope, part.kind, part.function)
         lines.append(f"also {place}: {scope_rate_text(part.scope, part.kind)}")
     if incident.deliveries.total and incident.function == TEXT and not incident.users:
-        lines.append(f"of all deliveries that were due, not in time {rate_text(incident.deliveries)}")
+        lines.append(f"on average, {percent(incident.deliveries.share)} of the deliveries were not in time")
     for scope in incident.earlier:
         lines.append(f"before: {scope_text(scope, incident.kind, incident.function)}")
     return lines

@@ -49,9 +49,11 @@ class Tally(NamedTuple):
     """The number of heartbeats with a failed or slow test. One heartbeat has a test at each receiver. A
     carried tally has no such count. Its default is just enough for `stretches` to accept it as a peak."""
     routes: int = 0
-    """The weight in the mean. A route counts once in a round, however many extra heartbeats it has."""
-    failed_routes: float = 0.0
-    """`routes`, multiplied by the share of the tests that have failed."""
+    """The total of the mean. A route counts once in a round, however many extra heartbeats it has."""
+    counted_s: float = 0.0
+    """The weight in the mean: the length of its rounds."""
+    failed_s: float = 0.0
+    """The sum of each round's length, multiplied by the share of its tests that have failed."""
     slow_s: float | None = None
     """The median latency of the slow tests."""
     late_s: float | None = None
@@ -128,9 +130,14 @@ class Rounds(NamedTuple):
 
     @property
     def mean(self) -> Rate:
-        """The share that has failed in this run, weighted by time."""
+        """The share that has failed in this run, weighted by time.
+
+        Weighting by tests would lower it: the heartbeats of other agents are unknown during an outage.
+        """
         routes = sum(tally.routes for tally in self.tallies)
-        return Rate(round(sum(tally.failed_routes for tally in self.tallies)), routes)
+        counted_s = sum(tally.counted_s for tally in self.tallies)
+        failed_s = sum(tally.failed_s for tally in self.tallies)
+        return Rate(round(routes * failed_s / counted_s), routes) if routes else Rate(0, 0)
 
     def worst(self, kinds: Collection[Kind]) -> Worst | None:
         """Return the stretch with the highest `Tally.rate`. None if too few rounds have failed."""
@@ -178,7 +185,6 @@ def _stretches_of(tallies: Sequence[Tally], kinds: Collection[Kind]) -> list[sli
 def _tally_of(results: Sequence[Result], from_at: float, until_at: float) -> Tally:
     kinds = Counter(result.failed for result in results if result.failed)
     slow = [result for result in results if result.is_slow and not result.failed]
-    routes = len({(result.sender, result.canary) for result in results})
     return Tally(
         from_at,
         until_at,
@@ -186,8 +192,9 @@ def _tally_of(results: Sequence[Result], from_at: float, until_at: float) -> Tal
         kinds,
         len(slow),
         failures=len({(result.sender, result.due_at) for result in results if result.is_affected}),
-        routes=routes,
-        failed_routes=routes * kinds.total() / len(results),
+        routes=len({(result.sender, result.canary) for result in results}),
+        counted_s=until_at - from_at,
+        failed_s=(until_at - from_at) * kinds.total() / len(results),
         slow_s=median_s(slow),
         late_s=median_s(result for result in results if result.failed is Kind.LATE),
     )
@@ -207,7 +214,8 @@ def _sum_of(tallies: Sequence[Tally]) -> Tally:
         slow=sum(tally.slow for tally in tallies),
         failures=sum(tally.failures for tally in tallies),
         routes=sum(tally.routes for tally in tallies),
-        failed_routes=sum(tally.failed_routes for tally in tallies),
+        counted_s=sum(tally.counted_s for tally in tallies),
+        failed_s=sum(tally.failed_s for tally in tallies),
         slow_s=median(slow_s) if slow_s else None,
         late_s=median(late_s) if late_s else None,
     )

@@ -67,7 +67,7 @@ def count_due(reading: Reading, read: Callable[[float], list[Result]], before: D
     if worst is None:  # too few rounds have failed
         return DueCounts(rounds, present, failing.mean, failing.mean)
     # A steady failure has one share. The mean would differ a little, because it weighs each round by its
-    # routes, and includes the last failing round.
+    # length, and includes the last failing round.
     rate = worst.tally.rate(all_kinds)
     return DueCounts(
         rounds, present, rate, rate if worst.is_whole and not rounds.carried_count else failing.mean

@@ -217,6 +217,15 @@ def test_an_agent_that_only_receives_has_no_share_of_a_time_in_which_it_had_no_s
     assert (bool(failure.deliveries.total), bool(failure.worst.total)) == (is_known, is_known)
 
 
+def test_an_outage_counts_by_its_time_although_the_heartbeats_of_other_agents_are_unknown_then():
+    rig = Rig(Kind.DETACHED)
+    rig.senders = (*NODES, "far-1", "far-2", "far-3")
+    rig.play(30, lambda _, receiver: Verdict.DETACHED if receiver == "n1" else None)
+    rig.senders = NODES
+    failure = rig.play(30, lambda *_: Verdict.DETACHED)
+    assert failure.deliveries.share == pytest.approx((1 / 3 + 1) / 2, abs=0.02)
+
+
 def test_a_frozen_session_misses_the_messages_whose_deadline_passes_meanwhile():
     rig = Rig()
     rig.timeline.observe(Detached("n2", 4.0, "no pong", is_silent=True))
