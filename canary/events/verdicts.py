@@ -39,7 +39,7 @@ class Verdict(Word):
     LATE = "late"
     """It arrived live after the deadline."""
     UNDELIVERED = "undelivered"
-    """It did not arrive live. The store has it, or could not be asked."""
+    """It did not arrive live. The store has it, or that is unknown."""
     UNREPLAYED = "unreplayed"
     """It did not arrive live. The store has it, the replay does not."""
     LOST = "lost"

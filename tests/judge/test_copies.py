@@ -59,4 +59,6 @@ def test_a_copy_is_not_undelivered_if_another_agent_reports_that_its_send_failed
     findings = [finding for fact in facts for finding in watch.observe(fact)]
     findings += [finding for now in range(23, 60) for finding in watch.advance(now)]
     settled = [one for one in findings if isinstance(one, Settled) and one.heartbeat == first]
-    assert [one.verdict for one in settled if one.route.receiver == missing] == [verdict]
+    [judged] = [one for one in settled if one.route.receiver == missing]
+    assert judged.verdict is verdict
+    assert ("has not reported that the chat accepted this copy" in judged.reason) == (answer is None)

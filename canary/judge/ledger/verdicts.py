@@ -72,6 +72,9 @@ def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]
         return Verdict.DETACHED, state.excuse_reason
     if not entry.is_accepted:
         return Verdict.UNACKED, f"{entry.answer}; {_why_unknown(entry, Oracle.STORED)}"
+    if entry.is_acceptance_assumed:
+        doubt = "the sending agent has not reported that the chat accepted this copy"
+        return Verdict.UNDELIVERED, f"no receipt; it may not have been sent: {doubt}"
     if stored is None:
         return Verdict.UNDELIVERED, f"no receipt; {_why_unknown(entry, Oracle.STORED)}"
     if entry.lookups.is_stranded:
@@ -85,8 +88,6 @@ def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]
 
 def _why_unknown(entry: LedgerEntry, oracle: Oracle) -> str:
     if oracle is Oracle.STORED and entry.lookups.stored.found is False:
-        if entry.is_acceptance_assumed:
-            return "not in the store, but the sending agent has not reported that the chat accepted this copy"
         return "the store was asked before the heartbeat arrived anywhere"
     name = "store" if oracle is Oracle.STORED else "replay"
     if oracle in entry.lookups.oracles:
