@@ -95,6 +95,15 @@ def wait_for_probes(agent: Running, random: Random) -> None:
     time.sleep(random.uniform(0, DEADLINE_S))
 
 
+def probed_functions(agent: Running) -> set[str]:
+    return {event["function"] for event in agent.events("probed")}
+
+
+def wait_for_most_functions(agent: Running, earlier: set[str]) -> None:
+    """Wait until most functions have a result, from this agent or from the `earlier` ones."""
+    wait_until(lambda: len(earlier | probed_functions(agent)) > len(FUNCTIONS) / 2)
+
+
 def reload(agent: Running) -> None:
     def reloads_so_far() -> int:
         errors = agent.err.read_text()
@@ -127,6 +136,7 @@ def test_agents_show_no_bug_through_restarts_of_nodes_reloads_and_stops(tmp_path
                 wait_for_probes(agent, random)
                 if number == STOPS - 1:
                     restarts.wait_for(RESTARTS)
+                    wait_for_most_functions(agent, probed)
                 if (
                     number % 4 != 0
                 ):  # a second signal cancels all tasks at once, and saves the wait for the last verdicts
@@ -134,6 +144,6 @@ def test_agents_show_no_bug_through_restarts_of_nodes_reloads_and_stops(tmp_path
                 assert agent.end(signal.SIGTERM) == 0
             check_said(agent.err.read_text(), cluster.secret)
             assert [event for event in agent.events() if event.get("bug")] == []
-            probed |= {event["function"] for event in agent.events("probed")}
+            probed |= probed_functions(agent)
     print(f"\n{restarts.count} restarts, {RELOADS} reloads, {STOPS} stops; results of {sorted(probed)}")
     assert len(probed) > len(FUNCTIONS) / 2
