@@ -25,6 +25,11 @@ class PodPath(NamedTuple):
             return False
         return sender in self.senders and receiver in self.receivers
 
+    def has_end(self, end: str, pod: str) -> bool:
+        """Return True if this pod is the `sender` or the `receiver` of a delivery that takes the path."""
+        own, others = (self.senders, self.receivers) if end == "sender" else (self.receivers, self.senders)
+        return pod in own and not (self.must_cross and others == {pod})
+
 
 def pod_paths(scope: Scope, shard: str, timeline: Timeline) -> list[PodPath]:
     """Return a path for each rule of a scope, limited to the failed pods on which canaries are connected now.

@@ -445,7 +445,8 @@ def _untested_at_end(
     worked = [(getattr(labels, end), at) for labels, at in tally.worked_at.items()]
     canaries_at = _latest((client.canary, at) for client, at in worked)
     nodes_at = _latest((client.node, at) for client, at in worked)
-    failed = ((getattr(trial.labels, end), trial.due_at) for trial in failures)
+    repeatable = (trial for trial in failures if not _is_other_pod_gone(tests, symptom, trial, end))
+    failed = ((getattr(trial.labels, end), trial.due_at) for trial in repeatable)
     failed_at = _latest(((client.canary, client.node), at) for client, at in failed)
     connected = {session.node for shard in tally.shards for session in timeline.open_sessions(shard)}
     for (canary, node), at in sorted(failed_at.items()):
@@ -458,6 +459,17 @@ def _untested_at_end(
             yield f"the {symptom.noun} of {canary} have not worked since they failed"
         elif (is_there or may_send_there) and nodes_at.get(node, -inf) <= at:
             yield f"the {symptom.noun} at {node} have not worked since they failed"
+
+
+def _is_other_pod_gone(tests: FailureTests, symptom: Symptom, trial: TrialRecord, end: str) -> bool:
+    """Return True if the canary at this end of a failed trial has a session, but no failed path to test.
+
+    Only successes on those paths count. So it could never succeed, once the pods at the other end are gone.
+    """
+    paths, client = symptom.deciding.paths.get(trial.labels.shard), getattr(trial.labels, end)
+    if not paths or not tests.shared.timeline.session(client.canary):
+        return False
+    return not any(path.has_end(end, client.node) for path in paths)
 
 
 def _latest[Key](times: Iterable[tuple[Key, float]]) -> dict[Key, float]:
