@@ -41,9 +41,21 @@ SHARD, REGION = "chat", "here"
 LINE_CHARS = 120
 """Longer lists and comments are wrapped in the configuration."""
 
-NOT_SETTINGS = ("driver", "secret_env", "secret_file", "nodes", "url", "region", "canaries")
+NOT_SETTINGS = (
+    "driver",
+    "secret_env",
+    "secret_file",
+    "nodes",
+    "url",
+    "region",
+    "canaries",
+    "channels",
+    "users",
+)
 """Keys of a shard that `--set` cannot give, because they have options of their own or are no text."""
 
+SHARD_FLAGS = ("allow_people", "test_login", "unnamed_nodes")
+"""Keys of a shard that `--set` can give as `true` or `false`."""
 
 PAGE_ADDRESS = "127.0.0.1:9464"
 
@@ -472,7 +484,7 @@ def _setting_lines(chat: Chat, driver: Capabilities, drafted: Sequence[DraftKey]
     for key, value in settings.items():
         if key in meanings:
             lines.append(f"# {meanings[key].partition('. ')[0].removesuffix('.')}.")
-        is_flag = (key in FLAGS and key in driver.browser_keys) or key == "unnamed_nodes"
+        is_flag = (key in FLAGS and key in driver.browser_keys) or key in SHARD_FLAGS
         is_bare = (is_flag and value in ("true", "false")) or (key == "min_nodes" and _is_count(value))
         lines.append(f"{key} = {value if is_bare else _quoted(value)}")
     return lines + [line for key in drafted if key.name not in settings for line in key_lines(key)]

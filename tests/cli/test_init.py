@@ -66,6 +66,20 @@ def test_letters_beyond_ascii_are_kept_in_a_locale_without_them(tmp_path, reques
     assert 'team = "käse"' in (tmp_path / "regions.toml").read_text(encoding="utf-8")
 
 
+@pytest.mark.parametrize("setting", ["allow_people=true", "test_login=false", "unnamed_nodes=true"])
+def test_a_flag_of_the_shard_is_written_without_quotes(tmp_path, setting):
+    words = ["http://127.0.0.1:1", "--set", setting, "--api-key", "x", "--secret-env", "CHAT"]
+    assert invoke("init", *words, "--offline", cwd=tmp_path, CHAT="secret").code == 0
+    assert setting.replace("=", " = ") in (tmp_path / "regions.toml").read_text()
+
+
+@pytest.mark.parametrize("setting", ["channels=3", "users=12"])
+def test_a_count_that_init_writes_itself_is_refused_by_name(tmp_path, setting):
+    words = ["http://127.0.0.1:1", "--set", setting, "--api-key", "x", "--secret-env", "CHAT"]
+    done = invoke("init", *words, "--offline", cwd=tmp_path, CHAT="secret")
+    assert (done.code, f"--set {setting}: " in done.stderr) == (2, True)
+
+
 def test_an_existing_file_is_not_changed(tmp_path):
     (tmp_path / "regions.toml").write_text("mine")
     done = invoke("init", "http://127.0.0.1:1", cwd=tmp_path)
