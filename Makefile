@@ -12,7 +12,7 @@ without = $(addprefix --ignore=tests/,$(1))
 marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
 
-.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image chart release lock clean
+.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet e2e-busy servers servers-alone nights kubernetes rollouts catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-kubernetes tools-long docs pictures reference jaeger wheel image chart release lock clean
 
 FIRST_TARGETS := demo demo-jaeger test check test-heavy golden reference docs ci long clean help-all
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -120,14 +120,17 @@ style: .venv/ready
 types: .venv/ready
 	@$(BIN)/mypy
 
-e2e: e2e-shared e2e-quiet ## run all end-to-end tests
+e2e: e2e-shared e2e-quiet e2e-busy ## run all end-to-end tests
 
 e2e-shared: .venv/ready ## test with the real Jaeger, Prometheus, Alertmanager and Chromium, and run the commands of the documentation
-	@$(BIN)/pytest -q -n 4 --dist loadfile $(call without,bench kubernetes sdk servers) $(call marked,e2e and not quiet)
+	@$(BIN)/pytest -q -n 4 --dist loadfile $(call without,bench kubernetes sdk servers) $(call marked,e2e and not quiet and not busy)
 
 # A rehearsal needs a quarter of a core.
 e2e-quiet: .venv/ready ## run the rehearsals that measure, three at a time on a machine that is idle otherwise
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/e2e $(call marked,quiet)
+
+e2e-busy: .venv/ready ## play one incident to many agents at once, which takes a whole small machine
+	@$(BIN)/pytest -q tests/e2e -m busy
 
 servers: tools-servers .venv/ready ## test fleets on real chat servers, with every driver and four presets; CANARY_SERVERS=full runs for an hour
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers --deselect tests/servers/test_nights.py::test_night $(call marked,servers and not alone)

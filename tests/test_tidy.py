@@ -404,6 +404,7 @@ SUITES = {
     "bench": "bench",
     "catalogue": "e2e",
     "quiet": "e2e",
+    "busy": "e2e",
     "alone": "servers",
     "kubernetes": "kubernetes",
     "sdk": "sdk",

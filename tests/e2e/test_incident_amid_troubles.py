@@ -25,7 +25,7 @@ from tests.outputs.collector import Collector
 from tests.outputs.receiver import Receiver
 from tests.support.proving import Cluster, Running, canary_running, cluster_running, wait_until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
+pytestmark = [pytest.mark.e2e, pytest.mark.busy]
 
 NET = 160
 KEYS = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD"
