@@ -691,7 +691,7 @@ def test_the_stream_chat_driver_passes_every_check_on_a_real_cluster(tmp_path):
         (("http://127.0.0.1:1", "--secret-env", "KEY"), "--set api_key: missing"),
         (("127.0.0.1:1", "--secret-env", "KEY", "--set", "api_key=x"), "node-1: "),
         (("http://127.0.0.1:1", "--set", "api_key=x"), "--secret-env: missing secret"),
-        (("http://127.0.0.1:1", "--driver", "telex"), "--driver: must be one of"),
+        (("http://127.0.0.1:1", "--driver", "telex"), "--driver: there is no driver `telex`"),
     ],
 )
 def test_an_error_in_the_command_line_names_the_option(words, complaint):
@@ -702,7 +702,8 @@ def test_an_error_in_the_command_line_names_the_option(words, complaint):
 
 @pytest.mark.slow
 def test_an_unreachable_server_is_no_failure_of_the_driver():
-    words = ("http://127.0.0.1:1", "--secret-env", "KEY", "--set", "api_key=x")
+    settings = ("--set", "api_key=12", "--set", "allow_people=true")
+    words = ("http://127.0.0.1:1", "--secret-env", "KEY", *settings)
     done = canary("driver-check", *words, KEY="x" * 40, secret="x" * 40)
     assert (done.code, done.stdout) == (3, "")
     assert "no answer from http://127.0.0.1:1" in done.stderr

@@ -12,6 +12,7 @@ import textwrap
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import cache
 from math import ceil
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,6 @@ from canary.cli.console import say
 from canary.cli.questions import ask_secret, ask_text
 from canary.config import Config, ConfigError, Problem, Secret, parse
 from canary.config.addresses import is_loopback
-from canary.config.browsers import FLAGS
 from canary.config.hints import driver_suggestion
 from canary.config.records import Traces
 from canary.config.table import WEB, clean_url, url_problem
@@ -54,8 +54,8 @@ NOT_SETTINGS = (
 )
 """Keys of a shard that `--set` cannot give, because they have options of their own or are no text."""
 
-SHARD_FLAGS = ("allow_people", "test_login", "unnamed_nodes")
-"""Keys of a shard that `--set` can give as `true` or `false`."""
+UNQUOTED = {"boolean": "true|false", "integer": "0|[1-9][0-9]*"}
+"""Type in the schema -> the pattern of its values, which TOML writes without quotes."""
 
 PAGE_ADDRESS = "127.0.0.1:9464"
 
@@ -484,14 +484,22 @@ def _setting_lines(chat: Chat, driver: Capabilities, drafted: Sequence[DraftKey]
     for key, value in settings.items():
         if key in meanings:
             lines.append(f"# {meanings[key].partition('. ')[0].removesuffix('.')}.")
-        is_flag = (key in FLAGS and key in driver.browser_keys) or key in SHARD_FLAGS
-        is_bare = (is_flag and value in ("true", "false")) or (key == "min_nodes" and _is_count(value))
-        lines.append(f"{key} = {value if is_bare else _quoted(value)}")
+        lines.append(setting_line(key, value, driver))
     return lines + [line for key in drafted if key.name not in settings for line in key_lines(key)]
 
 
-def _is_count(text: str) -> bool:
-    return re.fullmatch("0|[1-9][0-9]*", text) is not None
+def setting_line(key: str, value: str, driver: Capabilities) -> str:
+    """Return the line in a shard's table for `--set KEY=VALUE`. The options of a driver are always text."""
+    is_option = any(option.name == key for option in driver.options)
+    types = () if is_option else _shard_schema().get(key, {}).get("type", ())
+    is_bare = any(name in types and re.fullmatch(pattern, value) for name, pattern in UNQUOTED.items())
+    return f"{key} = {value if is_bare else _quoted(value)}"
+
+
+@cache
+def _shard_schema() -> Any:
+    schema = json.loads(SCHEMA_FILE.read_text(encoding="utf-8"))
+    return schema["properties"]["shards"]["additionalProperties"]["properties"]
 
 
 def _key(name: str) -> str:

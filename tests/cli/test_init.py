@@ -66,9 +66,12 @@ def test_letters_beyond_ascii_are_kept_in_a_locale_without_them(tmp_path, reques
     assert 'team = "käse"' in (tmp_path / "regions.toml").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize("setting", ["allow_people=true", "test_login=false", "unnamed_nodes=true"])
-def test_a_flag_of_the_shard_is_written_without_quotes(tmp_path, setting):
-    words = ["http://127.0.0.1:1", "--set", setting, "--api-key", "x", "--secret-env", "CHAT"]
+@pytest.mark.parametrize(
+    "setting",
+    ["allow_people=true", "test_login=false", "unnamed_nodes=true", "address_per_node=true", "min_nodes=2"],
+)
+def test_a_flag_or_count_of_the_shard_is_written_without_quotes(tmp_path, setting):
+    words = ["http://localhost:1", "--set", setting, "--api-key", "x", "--secret-env", "CHAT"]
     assert invoke("init", *words, "--offline", cwd=tmp_path, CHAT="secret").code == 0
     assert setting.replace("=", " = ") in (tmp_path / "regions.toml").read_text()
 

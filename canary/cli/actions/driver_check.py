@@ -1,6 +1,5 @@
 """`canary driver-check`: tests a chat driver against a real server and reports which duties it keeps."""
 
-import json
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -16,7 +15,16 @@ from rich.table import Table
 from rich.text import Text
 
 from canary.cli.actions.function_trial import obstacle, probe_once
-from canary.cli.chat import NOT_SETTINGS, errors_name_options, likely_driver, parse_settings, split_node
+from canary.cli.chat import (
+    NOT_SETTINGS,
+    capabilities,
+    errors_name_options,
+    likely_driver,
+    parse_settings,
+    setting_line,
+    split_node,
+    toml_value,
+)
 from canary.cli.console import exit_on_error, output_console, print_json, run_main, say
 from canary.cli.result_files import write_report
 from canary.config import Config, ConfigError, Problem, Shard, parse
@@ -139,10 +147,12 @@ def _shard_from_options(
         f'watches = ["{COMMAND_LINE_SHARD}"]',
         f"[shards.{COMMAND_LINE_SHARD}]",
     ]
-    lines += [f"{json.dumps(key)} = {json.dumps(value)}" for key, value in keys.items()]
+    with exit_on_error():
+        chosen = capabilities(driver)
+    lines += [setting_line(key, value, chosen) for key, value in keys.items()]
     lines += [
         f"[shards.{COMMAND_LINE_SHARD}.nodes]",
-        *(f"{json.dumps(name)} = {json.dumps(url)}" for name, url, _ in nodes),
+        *(f"{toml_value(name)} = {toml_value(url)}" for name, url, _ in nodes),
     ]
     with exit_on_error(), errors_name_options(COMMAND_LINE_SHARD):
         config = parse("\n".join(lines), os.environ, file_reader(Path()), Drivers())
